@@ -51,14 +51,18 @@ pub(crate) struct Keeper {
 impl Keeper {
     /// A gateway that an earlier daemon has started keeps its table until the managers have sent a complete one.
     pub async fn run(mut self, cancel: CancellationToken) {
-        let (mut revisions, mut applied, mut retry_at) = (self.desired.revisions(), 0, None);
-        let (mut last, mut measured_at) = (BTreeMap::new(), Instant::now());
+        let mut revisions = self.desired.revisions();
+        let mut applied = 0;
+        let mut retry_at = None;
+        let mut last = BTreeMap::new();
+        let mut measured_at = Instant::now();
         loop {
             let revision = *revisions.borrow_and_update();
             let orders = self.desired.gateway();
             if let Some(orders) = &orders {
                 if revision != applied || retry_at.is_some_and(|at| at <= Instant::now()) {
-                    (retry_at, applied) = (self.apply(orders).await, revision);
+                    retry_at = self.apply(orders).await;
+                    applied = revision;
                 }
                 self.desired.applied_to_gateway(revision, self.gateway.busy());
             }

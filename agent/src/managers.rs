@@ -88,7 +88,8 @@ impl Managers {
                     Ok(answer) => return Ok(Some(answer)),
                     Err(status) if is_unavailable(&status) => last_error = format!("{address}: {}", status.message()),
                     Err(status) => {
-                        let (code, text) = (format!("{:?}", status.code()), status.message().to_owned());
+                        let code = format!("{:?}", status.code());
+                        let text = status.message().to_owned();
                         return Err(ClusterError::Refused { code, text });
                     }
                 }

@@ -62,7 +62,8 @@ impl Inner {
     fn repeat_pods(&mut self, now: Instant) {
         for entry in self.entries.values_mut() {
             if entry.report.status.pod.is_some() && !entry.report.status.state.is_terminal() {
-                (entry.due, entry.sent) = (Some(now), false);
+                entry.due = Some(now);
+                entry.sent = false;
             }
         }
     }
@@ -280,7 +281,8 @@ mod tests {
         for task in 0..1000 {
             let mut long = report(task, TaskState::Rejected);
             let text = "x".repeat(300_000);
-            (long.status.message, long.vitals.health) = (text.clone(), text.clone());
+            long.status.message = text.clone();
+            long.vitals.health = text.clone();
             // The longest that is sent with its code.
             long.status.reason = Some(Reason::other(&text[..5000]));
             let container = PodContainerStatus { restarts: u32::MAX, ..Default::default() };

@@ -45,7 +45,8 @@ pub async fn run(
 ) {
     let mut credentials = live.subscribe();
     credentials.mark_unchanged();
-    let (mut rotate, mut is_suspended) = (false, false);
+    let mut rotate = false;
+    let mut is_suspended = false;
     loop {
         let network = services.network.layer();
         let SessionStatus { key_known: known, is_refused, .. } = *session.borrow_and_update();

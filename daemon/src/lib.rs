@@ -70,7 +70,9 @@ fn log() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> std::i
 /// When the daemon cannot start.
 pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
     memory::configure();
-    let (remove, validate, xfs_size) = (flags.remove, flags.validate, flags.volumes_on_xfs);
+    let remove = flags.remove;
+    let validate = flags.validate;
+    let xfs_size = flags.volumes_on_xfs;
     let config = Config::load(flags)?;
     let filter = EnvFilter::try_new(&config.log).with_context(|| format!("--log {}", config.log))?;
     if validate {
@@ -120,7 +122,8 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         author: None,
     };
     services.image_pins.0.set(backend.clone()).ok().context("the daemon has one backend")?;
-    let (notifying, of_tokens) = (backend.clone(), backend.clone());
+    let notifying = backend.clone();
+    let of_tokens = backend.clone();
     let docker = docker::router(backend.clone(), host(commit));
     let dashboard = dashboard(backend.clone());
     let router = skep_dashboard::api(dashboard.clone())
@@ -154,7 +157,8 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
     let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
     let takeovers = skep_stack::finish_takeovers(of_tokens.clone(), stop.clone());
-    let (objects, scratch) = (Arc::new(skep_kubernetes::Recovery), config.root.join("recovery"));
+    let objects = Arc::new(skep_kubernetes::Recovery);
+    let scratch = config.root.join("recovery");
     let protection = skep_stack::protection::Keeper::new(of_tokens.clone(), objects, scratch).run(stop.clone());
     servers.spawn(erase(async move {
         tokio::join!(following, takeovers, protection);

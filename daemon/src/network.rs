@@ -184,7 +184,8 @@ impl NetworkLayer for ClusterNetwork {
     }
 
     async fn sandboxes(&self) -> Vec<Sandbox> {
-        let (all, view) = (self.layer.sandboxes().await, self.view());
+        let all = self.layer.sandboxes().await;
+        let view = self.view();
         all.iter().filter_map(|found| Some(sandbox(found, Owner::parse(found.id.as_str())?, &view))).collect()
     }
 
@@ -238,7 +239,8 @@ impl NetworkLayer for ClusterNetwork {
         let own = question.members.iter().find(|member| Some(&member.id) == node.as_ref());
         let addresses = layer.peer_addresses();
         let name = |id: NodeId| {
-            let (address, id) = (addresses.get(&id), id.to_string());
+            let address = addresses.get(&id);
+            let id = id.to_string();
             let member = question.members.iter().find(|member| member.id == id);
             match (member, address) {
                 (Some(member), _) => member.name.clone(),
@@ -295,7 +297,8 @@ fn specification(request: &SandboxRequest, defaults: &DnsConfig) -> Result<Sandb
             IpAddr::V6(address) => Some(*address),
             IpAddr::V4(_) => None,
         });
-        let (bridge, names) = (join.bridge.clone(), join.names.clone());
+        let bridge = join.bridge.clone();
+        let names = join.names.clone();
         spec.bridges.push(BridgeAttachment { bridge, address, names, address6, mac: join.mac.map(Mac) });
     }
     spec.host_ports = request
@@ -367,7 +370,8 @@ fn link(made: &SandboxLink, view: &NetworkView) -> Link {
         LinkKind::Task => LinkTo::Node,
     };
     let is_hidden = made.has_twin();
-    let (address6, gateway6) = (made.address6.filter(|_| !is_hidden), made.gateway6.filter(|_| !is_hidden));
+    let address6 = made.address6.filter(|_| !is_hidden);
+    let gateway6 = made.gateway6.filter(|_| !is_hidden);
     let gateways = made.gateway.map(IpAddr::V4).into_iter().chain(gateway6.map(IpAddr::V6));
     Link {
         to,
@@ -383,7 +387,8 @@ fn bridge_spec(request: &BridgeRequest) -> Result<BridgeSpec, SandboxError> {
     let mut spec = BridgeSpec { name: request.name.clone(), internal: request.internal, ..BridgeSpec::default() };
     spec.ipv6 = request.ipv6.then(BridgeSpec6::default);
     let asked = &request.options;
-    let (link, mtu) = (asked.link.clone(), asked.mtu);
+    let link = asked.link.clone();
+    let mtu = asked.mtu;
     spec.options = BridgeOptions { link, mtu, isolated: asked.isolated, routed: asked.routed };
     spec.extras = BridgeExtras { reserved: request.reserved.clone(), link_prefix: asked.link_prefix.clone() };
     for asked in &request.subnets {

@@ -158,7 +158,8 @@ impl NodeServices {
         let capacity = self.config.capacity;
         let pick = |configured: i64, whole: i64| if configured > 0 { configured } else { whole };
         let uname = rustix::system::uname();
-        let (volumes, local_volumes) = (self.pinned_volumes(), self.local_volumes());
+        let volumes = self.pinned_volumes();
+        let local_volumes = self.local_volumes();
         NodeDescription {
             hostname: self.config.node_name.clone(),
             platform: Platform { architecture: uname.machine().to_string_lossy().into_owned(), os: "linux".into() },

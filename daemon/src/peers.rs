@@ -76,7 +76,8 @@ impl Tunnel for WireGuardLink {
 
 /// Serves this node's images and volumes until `stop`, and passes connections for its manager to `inlet`.
 pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, inlet: Inlet, stop: CancellationToken) {
-    let (images, tls) = (services.images().clone(), TlsAcceptor::from(live.server_config()));
+    let images = services.images().clone();
+    let tls = TlsAcceptor::from(live.server_config());
     let connections = TaskTracker::new();
     while !stop.is_cancelled() {
         let address = address(services.network.layer());
@@ -127,7 +128,10 @@ async fn accept(
             continue;
         };
         let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
-        let (tls, inlet, services, stop) = (tls.clone(), inlet.clone(), Arc::clone(services), stop.clone());
+        let tls = tls.clone();
+        let inlet = inlet.clone();
+        let services = Arc::clone(services);
+        let stop = stop.clone();
         connections.spawn(async move {
             let _slot = slot;
             let ended = stop.run_until_cancelled(connection(stream, &tls, &inlet, &services)).await;

@@ -52,7 +52,8 @@ pub struct Repositories {
 impl Repositories {
     /// Removes what a killed daemon has left.
     pub fn new(root: &Path, run_dir: &Path, api: Router, backend: Backend) -> Self {
-        let (checkouts, keys) = (root.join("checkouts"), run_dir.join("checkouts"));
+        let checkouts = root.join("checkouts");
+        let keys = run_dir.join("checkouts");
         [&checkouts, &keys].into_iter().for_each(|folder| drop(fs::remove_dir_all(folder)));
         Self { checkouts, keys, api, backend }
     }
@@ -96,7 +97,8 @@ impl Repositories {
 
 /// Passes on the reports of the process, and returns its failure.
 async fn forward(output: impl AsyncRead + Unpin, reports: &Sender<Report>) -> io::Result<Option<Failure>> {
-    let (mut lines, mut failure) = (BufReader::new(output).lines(), None);
+    let mut lines = BufReader::new(output).lines();
+    let mut failure = None;
     while let Some(line) = lines.next_line().await? {
         match serde_json::from_str(&line)? {
             Ok(report) => reports.send(report).await.map_err(io::Error::other)?,
@@ -109,7 +111,8 @@ async fn forward(output: impl AsyncRead + Unpin, reports: &Sender<Report>) -> io
 #[async_trait]
 impl Deployer for Repositories {
     async fn head(&self, follow: &Follow) -> Result<Head, LookError> {
-        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys)?);
+        let address = address(&follow.source)?;
+        let keys = Scratch::below(&self.keys)?;
         let access = access(follow, &address, &keys.0)?;
         let commit = timeout(HEAD_TIMEOUT, branch_head(&address, &access, &keys.0)).await;
         let commit = commit.map_err(|_| LookError::Silent)?.map_err(|error| LookError::Git(explained(&error)))?;
@@ -117,7 +120,8 @@ impl Deployer for Repositories {
     }
 
     async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, LookError> {
-        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys)?);
+        let address = address(&follow.source)?;
+        let keys = Scratch::below(&self.keys)?;
         let access = access(follow, &address, &keys.0)?;
         let listed = timeout(HEAD_TIMEOUT, other_branches(&address, &access, &keys.0)).await;
         listed.map_err(|_| LookError::Silent)?.map_err(|error| LookError::Git(explained(&error)))
@@ -131,7 +135,8 @@ impl Deployer for Repositories {
         let address = address(&follow.source).map_err(|why| Failure::new(Cause::Fetch, why.to_string()))?;
         let keys = Scratch::below(&self.keys).map_err(of_leader)?;
         let work = Scratch::below(&self.checkouts).map_err(of_leader)?;
-        let (access, root) = (access(follow, &address, &keys.0).map_err(of_leader)?, work.0.join("root"));
+        let access = access(follow, &address, &keys.0).map_err(of_leader)?;
+        let root = work.0.join("root");
         fs::create_dir_all(root.join(CHECKOUT)).map_err(of_leader)?;
         let fetched = timeout(FETCH_TIMEOUT, fetch_branch(&address, &access, &work.0, &root.join(CHECKOUT))).await;
         let Checkout { commit, author, subject } = match fetched.map_err(|_| too_long("fetching it", FETCH_TIMEOUT))? {
@@ -177,7 +182,8 @@ fn access(follow: &Follow, address: &GitAddress, folder: &Path) -> io::Result<Gi
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         io::Write::write_all(&mut file, content.as_bytes()).map(|()| path)
     };
-    let (source, password) = (&follow.source, &follow.source.password.0);
+    let source = &follow.source;
+    let password = &follow.source.password.0;
     let key = SshKey {
         identity: write("identity", &deploy_key::private(follow).unwrap_or_default())?,
         known_hosts: write("known_hosts", &follow.known_hosts)?,
@@ -251,7 +257,8 @@ fn make_readable(root: &Path) -> io::Result<()> {
 
 /// Reads to the end, and returns the last lines.
 async fn last_output(mut stream: impl AsyncRead + Unpin) -> io::Result<String> {
-    let (mut kept, mut is_cut) = (Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut is_cut = false;
     while stream.read_buf(&mut kept).await? > 0 {
         is_cut |= kept.drain(..kept.len().saturating_sub(KEPT_OUTPUT)).len() > 0;
     }

@@ -91,7 +91,8 @@ pub async fn run(state: &[u8], target: Target) -> anyhow::Result<String> {
         anyhow::ensure!(!root.join(used).exists(), "{} belongs to a node already: choose another root", root.display());
     }
     std::fs::create_dir_all(root.join("state")).with_context(|| format!("creating {}", root.display()))?;
-    let (cluster, at) = (backup.cluster(), now());
+    let cluster = backup.cluster();
+    let at = now();
     let credentials = ca::manager_credentials(cluster, None, at, &mut rand::make_rng::<rand::rngs::StdRng>())?;
     let identity = credentials.identity;
     let unlock = cluster.unlock.as_ref().and_then(|unlock| unlock.key.parse().ok());

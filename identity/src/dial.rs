@@ -140,7 +140,8 @@ impl Connector {
     }
 
     fn tls(&self, address: SocketAddr, expect: Expect) -> TlsDial {
-        let (dialer, is_refused_as_removed) = (Arc::clone(&self.dialer), Arc::clone(&self.is_refused_as_removed));
+        let dialer = Arc::clone(&self.dialer);
+        let is_refused_as_removed = Arc::clone(&self.is_refused_as_removed);
         TlsDial { address, tls: self.live.client_config(expect), dialer, is_refused_as_removed }
     }
 }

@@ -125,7 +125,8 @@ impl Disk {
     fn write(&self, credentials: &Credentials, sealing: &Sealing) -> Result<(), DiskError> {
         let mut node = credentials.node_pem();
         // Only managers' keys are sealed, because a worker could not get the seal after a restart.
-        if let Some(seal) = sealing.seal.as_ref().filter(|_| sealing.is_enabled)
+        if sealing.is_enabled
+            && let Some(seal) = sealing.seal.as_ref()
             && credentials.identity.role == NodeRole::Manager
         {
             node = pem::encode(SEALED, &seal.seal(credentials.key_pem().as_bytes())) + &credentials.chain_pem();
@@ -240,7 +241,8 @@ mod tests {
     fn a_sealed_key_can_only_be_read_with_its_seal() {
         let dir = tempfile::tempdir().unwrap();
         let made = manager_credentials(&Root::new(), 7);
-        let (disk, seal) = (Disk::new(dir.path()), NodeSeal::new([3; 32]));
+        let disk = Disk::new(dir.path());
+        let seal = NodeSeal::new([3; 32]);
         disk.save(&made).unwrap();
         disk.set_seal(Some(seal.clone()), &made).unwrap();
         let text = fs::read_to_string(dir.path().join("node.pem")).unwrap();

@@ -140,7 +140,8 @@ async fn verified_roots(
     let roots = pem::certificates(&answer.roots)?;
     let matching: Vec<_> = roots.iter().filter(|root| RootDigest::of(root) == request.token.root).cloned().collect();
     if matching.is_empty() {
-        let (expected, found) = (request.token.root, RootDigest::of(&roots[0]));
+        let expected = request.token.root;
+        let found = RootDigest::of(&roots[0]);
         return Err(JoinError::WrongCluster { address, expected, found });
     }
     check_clocks(clock(), Timestamp(answer.now_ms))?;
@@ -150,7 +151,8 @@ async fn verified_roots(
 }
 
 fn check_clocks(own: Timestamp, theirs: Timestamp) -> Result<(), JoinError> {
-    let (ahead, behind) = (own.since(theirs), theirs.since(own));
+    let ahead = own.since(theirs);
+    let behind = theirs.since(own);
     if ahead > MAX_CLOCK_SKEW {
         return Err(JoinError::ClockSkew { difference: ahead, direction: "ahead of" });
     }

@@ -84,7 +84,8 @@ impl LiveIdentity {
     /// # Errors
     /// When the credentials name another node or cluster; nothing changes then.
     pub fn replace(&self, credentials: Credentials) -> Result<(), OtherNode> {
-        let (own, new) = (self.identity(), credentials.identity);
+        let own = self.identity();
+        let new = credentials.identity;
         if (own.node, own.cluster) != (new.node, new.cluster) {
             return Err(OtherNode { own: own.node, found: new.node });
         }

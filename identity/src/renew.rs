@@ -118,7 +118,8 @@ impl Renewer {
     async fn renew_at(&self, address: SocketAddr) -> Result<NodeRole, RenewError> {
         let live = self.connector.live();
         let key = NodeKey::generate()?;
-        let (current, now) = (live.current(), live.now());
+        let current = live.current();
+        let now = live.now();
         let renewal = RenewCertificateRequest { csr: key.request()?.into(), now_ms: now.0 };
         let client = |channel| CertificateAuthorityClient::new(channel).max_decoding_message_size(64 << 10);
         let manager = Expect::Role(NodeRole::Manager);
@@ -136,7 +137,8 @@ impl Renewer {
             .map_err(|status| RenewError::Refused { address, message: status.message().to_owned() })?
             .into_inner();
         let new = Credentials::new(key, &issued.certificate, &issued.roots)?;
-        let (own, found) = (live.identity(), new.identity);
+        let own = live.identity();
+        let found = new.identity;
         if (own.node, own.cluster) != (found.node, found.cluster) {
             return Err(OtherNode { own: own.node, found: found.node }.into());
         }

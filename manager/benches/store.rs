@@ -80,7 +80,8 @@ impl Bench {
     }
 
     fn rate(&mut self, what: &str, mut next: impl FnMut(&mut Self) -> Vec<Change>) {
-        let (mut all, mut count) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut count = 0;
         loop {
             // Created one entry at a time, so that the list of entries does not count in the measured memory.
             let changes = next(self);
@@ -198,7 +199,8 @@ impl Bench {
         self.rate("allocate", |bench| {
             let view = bench.store.view();
             let change = |(handle, row): (u32, &TaskRow)| {
-                let (task, if_version) = (row.reference(handle), row.version);
+                let task = row.reference(handle);
+                let if_version = row.version;
                 Change::Allocate { task, if_version, addresses: Vec::new() }
             };
             view.unallocated().take(MAX_ENTRY_CHANGES).map(change).collect()
@@ -208,7 +210,9 @@ impl Bench {
 
     fn place(&mut self, tasks: usize) {
         let mut cache = scheduler::Cache::default();
-        let (mut planning, mut applying, mut assigned) = (Duration::ZERO, Duration::ZERO, 0);
+        let mut planning = Duration::ZERO;
+        let mut applying = Duration::ZERO;
+        let mut assigned = 0;
         while assigned < tasks {
             let view = self.store.view();
             let start = Instant::now();
@@ -282,7 +286,8 @@ impl Bench {
         self.apply(groups);
         let view = self.store.view();
         let allocate = view.unallocated().map(|(handle, row)| {
-            let (task, if_version) = (row.reference(handle), row.version);
+            let task = row.reference(handle);
+            let if_version = row.version;
             Group::of(Change::Allocate { task, if_version, addresses: Vec::new() })
         });
         let allocate: Vec<Group> = allocate.collect();

@@ -37,7 +37,8 @@ impl Clocks {
 
     /// `log` gives the time of the latest entry.
     fn with_log(wall: Clock, log: Clock) -> Self {
-        let (anchor, time_of_day) = (Mutex::new(Anchor { time: log(), seen: Instant::now() }), Arc::clone(&wall));
+        let anchor = Mutex::new(Anchor { time: log(), seen: Instant::now() });
+        let time_of_day = Arc::clone(&wall);
         let cluster = move || {
             let mut anchor = anchor.lock();
             anchor.advance(log(), Instant::now()).max(time_of_day())
@@ -85,7 +86,8 @@ mod tests {
 
     impl Manager {
         fn at_noon(log: u64) -> Self {
-            let (wall, log) = (Arc::new(AtomicU64::new(NOON)), Arc::new(AtomicU64::new(log)));
+            let wall = Arc::new(AtomicU64::new(NOON));
+            let log = Arc::new(AtomicU64::new(log));
             let reader = |time: Arc<AtomicU64>| Arc::new(move || Timestamp(time.load(Ordering::Relaxed)));
             Self { clocks: Clocks::with_log(reader(wall.clone()), reader(log.clone())), wall, log }
         }

@@ -142,7 +142,9 @@ fn silence_workers(state: &State) -> Vec<Vec<Change>> {
 
 /// Adds the mark of a restore, in place of that of an earlier one.
 fn mark(state: &State, config: &Config) -> Vec<Vec<Change>> {
-    let (id, path, content) = (DocumentId(config.node.0), restored_path(), ApiSetting {}.content());
+    let id = DocumentId(config.node.0);
+    let path = restored_path();
+    let content = ApiSetting {}.content();
     let earlier = state.restore_mark().map(|earlier| Change::delete(&**earlier));
     let new = Change::create(&Document { id, meta: Meta::default(), path, content });
     earlier.into_iter().chain([new]).map(|change| vec![change]).collect()
@@ -240,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_later_history_is_above_an_earlier_one_whichever_backup_it_continues() {
-        let (noon, second) = (Timestamp(1_800_000_000_000), std::time::Duration::from_secs(1));
+        let noon = Timestamp(1_800_000_000_000);
+        let second = std::time::Duration::from_secs(1);
         assert!(first_index(7, noon.after(second)) > first_index(9_000_000, noon) + 1_000_000);
         let restored = first_index(7, noon);
         assert!(first_index(restored, Timestamp(0)) > restored + 1_000_000, "also with a clock that is behind");

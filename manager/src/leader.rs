@@ -68,7 +68,8 @@ impl Leader {
     }
 
     fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
-        let (mut term, grants) = (Term { leader: self, parts, stop }, Arc::clone(&self.grants));
+        let mut term = Term { leader: self, parts, stop };
+        let grants = Arc::clone(&self.grants);
         start_planners(&mut term, Arc::new(move |volume| grants.remaining(volume)), self.dispatcher.reports());
         term.run(crate::ca::rotation::Rotation);
         parts.spawn(erase(Arc::clone(&self.control).run_state_backups(stop.clone())));
@@ -78,13 +79,16 @@ impl Leader {
             Arc::clone(&self.clocks.wall),
             stop.clone(),
         )));
-        let (store, proposer, clock) =
-            (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.cluster));
+        let store = Arc::clone(&self.store);
+        let proposer = Arc::clone(&self.proposer);
+        let clock = Arc::clone(&self.clocks.cluster);
         parts.spawn(erase(Keeper::new(store, proposer, Arc::clone(&self.way_in), clock).run(stop.clone())));
-        let (store, control, clock) =
-            (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clocks.cluster));
+        let store = Arc::clone(&self.store);
+        let control = Arc::clone(&self.control);
+        let clock = Arc::clone(&self.clocks.cluster);
         parts.spawn(erase(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone())));
-        let (store, proposer) = (Arc::clone(&self.store), Arc::clone(&self.proposer));
+        let store = Arc::clone(&self.store);
+        let proposer = Arc::clone(&self.proposer);
         parts.spawn(erase(membership::role::run(store, self.raft.clone(), proposer, stop.clone())));
     }
 

@@ -70,7 +70,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_waits_for_its_own_grants_and_for_those_before_its_term() {
-        let (grants, second) = (Grants::default(), Duration::from_secs(1));
+        let grants = Grants::default();
+        let second = Duration::from_secs(1);
         tokio::time::advance(60 * second).await;
         grants.begin_term();
         tokio::time::advance(second).await;

@@ -281,7 +281,9 @@ impl Manager {
         let dispatching = (Arc::clone(&dispatcher), stop.clone());
         parts.spawn(erase(async move { dispatching.0.run(dispatching.1).await }));
 
-        let (node, parts, runtime) = (config.node, Mutex::new(parts), Mutex::new(runtime));
+        let node = config.node;
+        let parts = Mutex::new(parts);
+        let runtime = Mutex::new(runtime);
         let manager = Self { store, raft, control, membership, node, seal, stop, parts, runtime };
         if let Some(new) = new
             && let Err(error) = manager.create_cluster(&config, new, &*proposer).await

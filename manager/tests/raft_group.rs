@@ -156,7 +156,8 @@ async fn a_member_far_behind_is_updated_by_a_snapshot_and_the_log_stays_small() 
     });
     let mut nodes = group.form(3).await;
     let away = nodes.pop().unwrap();
-    let (id, address) = (away.raft.id(), away.peer.address.clone());
+    let id = away.raft.id();
+    let address = away.peer.address.clone();
     away.kill().await;
     for i in 0..400u32 {
         // 4 KiB of incompressible data, more in total than the size of one snapshot.
@@ -245,7 +246,8 @@ async fn a_change_that_is_too_large_is_refused_with_the_limit() {
 async fn a_follower_whose_disk_was_restored_from_earlier_catches_up() {
     let group = Group::new(|_| {});
     let mut nodes = group.form(3).await;
-    let (folder, earlier) = (group.folder(3), group.folder(30));
+    let folder = group.folder(3);
+    let earlier = group.folder(30);
     nodes.pop().unwrap().shutdown().await;
     std::fs::create_dir(&earlier).unwrap();
     for file in std::fs::read_dir(&folder).unwrap().map(Result::unwrap) {

@@ -2,7 +2,9 @@
 
 /// Splits a line at spaces, with quotes and backslashes as in POSIX shells. `None` for an unclosed quote.
 pub fn split(line: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut started) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut started = false;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match c {

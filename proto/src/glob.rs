@@ -94,7 +94,8 @@ fn translate(pattern: &str) -> Option<String> {
             '?' => made.push_str("(?u:[^/])"),
             '[' => {
                 let end = rest.char_indices().skip(1).find(|(_, c)| *c == ']')?.0;
-                let (class, after) = (&rest[..end], &rest[end + 1..]);
+                let class = &rest[..end];
+                let after = &rest[end + 1..];
                 let (negated, class) = class.strip_prefix('^').map_or(("", class), |class| ("^/", class));
                 let class = class.replace('\\', "\\\\").replace('[', "\\[").replace("&&", "\\&&").replace("--", "\\--");
                 made.push_str(&format!("(?u:[{negated}{}])", class.replace("~~", "\\~~")));

@@ -99,7 +99,9 @@ pub fn listed(names: &[String], word: &str) -> String {
 
 /// Whether a name matches a pattern of `*` and `?`. Takes time proportional to the product of their lengths at most.
 pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    let (mut p, mut n, mut star) = (0, 0, None);
+    let mut p = 0;
+    let mut n = 0;
+    let mut star = None;
     while n < name.len() {
         match pattern.get(p) {
             Some(b'*') => {

@@ -34,7 +34,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         };
         nanos = nanos.checked_add(scale(number, factor)?)?;
         if tail.is_empty() {
-            let (seconds, fraction) = (nanos / u128::from(SECOND), nanos % u128::from(SECOND));
+            let seconds = nanos / u128::from(SECOND);
+            let fraction = nanos % u128::from(SECOND);
             return Some(Duration::new(seconds.try_into().ok()?, fraction.try_into().ok()?));
         }
         rest = tail;
@@ -83,7 +84,8 @@ pub fn parse_signed_duration(text: &str) -> Option<jiff::SignedDuration> {
 
 /// The shortest text in whole units that [`parse_duration`] reads: `1h30m`, `500ms`.
 pub fn format_duration(duration: Duration) -> String {
-    let (seconds, nanos) = (duration.as_secs(), u64::from(duration.subsec_nanos()));
+    let seconds = duration.as_secs();
+    let nanos = u64::from(duration.subsec_nanos());
     let parts = [
         (seconds / 3600, "h"),
         (seconds / 60 % 60, "m"),

@@ -17,7 +17,8 @@ fn main() {
     let mut sums = [0.0; BATCHES];
     for _ in 0..RUNS {
         let mut lab = Lab::up_below(&std::env::temp_dir(), 1, 0, &[]);
-        let (pid, mut api) = (lab.pid("m1"), Api::new(lab.socket("m1"), Duration::from_secs(60)));
+        let pid = lab.pid("m1");
+        let mut api = Api::new(lab.socket("m1"), Duration::from_secs(60));
         for (batch, sum) in sums.iter_mut().enumerate() {
             let before = process::cpu(pid);
             (batch * BATCH..(batch + 1) * BATCH).for_each(|number| create(&mut api, number));

@@ -36,8 +36,8 @@ fn main() {
     load_busybox(&lab);
     let nodes = lab.nodes();
     write(&lab, &nodes, megabytes * 1_000_000 / LINE / SERVICES / nodes.len());
-    let files =
-        Vec::from_iter(nodes.iter().map(|node| format!("{}/history/1/logs/*/*.zst", lab.daemon_root(node).display())));
+    let files: Vec<_> =
+        nodes.iter().map(|node| format!("{}/history/1/logs/*/*.zst", lab.daemon_root(node).display())).collect();
     let shell = |script: String| {
         let mut command = Command::new("sh");
         command.args(["-c", &script]).env("LC_ALL", "C");
@@ -48,9 +48,10 @@ fn main() {
         String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().unwrap() / 1_000_000
     };
     println!("{} MB of text in {} MB on {} nodes", count("zstd -dc"), count("cat"), nodes.len());
-    let daemons = Vec::from_iter(nodes.iter().map(|node| lab.pid(node)));
+    let daemons: Vec<_> = nodes.iter().map(|node| lab.pid(node)).collect();
     for (pattern, for_grep) in PATTERNS {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..RUNS {
             ours.push(run(lab.skep_command("m1", &["stack", "logs", "--raw", "--grep", pattern, "shop"]), &daemons));
             theirs.push(run(shell(format!("zstd -dc {} | grep -E {for_grep}", files.join(" "))), &daemons));
@@ -69,7 +70,7 @@ fn main() {
 fn write(lab: &Lab, nodes: &[String], lines: usize) {
     let options =
         "--mode global-job --label com.docker.stack.namespace=shop --log-opt max-size=-1 --log-opt max-file=1";
-    let names = Vec::from_iter((0..SERVICES).map(|number| format!("shop_{number}")));
+    let names: Vec<_> = (0..SERVICES).map(|number| format!("shop_{number}")).collect();
     for (seed, name) in names.iter().enumerate() {
         let awk = format!("awk -v SEED={seed} -v LINES={lines} '{PROGRAM}'");
         lab.skep("m1", &format!("service create -d --name {name} {options} busybox:test {awk}")).unwrap();
@@ -96,12 +97,13 @@ struct Run {
 }
 
 fn run(mut command: Command, daemons: &[u64]) -> Run {
-    let before = Vec::from_iter([0].into_iter().chain(daemons.iter().map(|pid| memory(*pid))));
+    let before: Vec<_> = [0].into_iter().chain(daemons.iter().map(|pid| memory(*pid))).collect();
     let began = Instant::now();
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let counter =
         Command::new("wc").arg("-l").stdin(child.stdout.take().unwrap()).stdout(Stdio::piped()).spawn().unwrap();
-    let (pids, mut peaks) = ([&[u64::from(child.id())], daemons].concat(), before.clone());
+    let pids = [&[u64::from(child.id())], daemons].concat();
+    let mut peaks = before.clone();
     while child.try_wait().unwrap().is_none() {
         peaks.iter_mut().zip(&pids).for_each(|(peak, pid)| *peak = memory(*pid).max(*peak));
         std::thread::sleep(POLL);
@@ -120,7 +122,7 @@ fn memory(pid: u64) -> u64 {
 }
 
 fn median(runs: &[Run]) -> f64 {
-    let mut seconds = Vec::from_iter(runs.iter().map(|run| run.seconds));
+    let mut seconds: Vec<_> = runs.iter().map(|run| run.seconds).collect();
     seconds.sort_by(f64::total_cmp);
     seconds[seconds.len() / 2]
 }

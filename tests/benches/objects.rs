@@ -51,7 +51,8 @@ fn measure(name: &str, server: &Server, pids: &[u64]) -> anyhow::Result<()> {
     ensure!(list.json()?["items"].as_array().map(Vec::len) == Some(OBJECTS), "the list lacks objects");
     // Both give memory back after a moment.
     std::thread::sleep(Duration::from_secs(10));
-    let (now, peak) = (mebibytes(pids, "VmRSS:")?, mebibytes(pids, "VmHWM:")?);
+    let now = mebibytes(pids, "VmRSS:")?;
+    let peak = mebibytes(pids, "VmHWM:")?;
     println!("| {name} | {creations:.0} | {patches:.0} | {listing:.2} s | {now} MiB | {peak} MiB |");
     Ok(())
 }
@@ -64,7 +65,9 @@ fn rate(server: &Server, write: impl Fn(&mut Client, usize) -> anyhow::Result<Va
     client.call("POST", "/api/v1/namespaces/default/configmaps", JSON, &mark)?;
     let version = client.version_of(COLLECTION)?;
     let watches = (0..WATCHERS).map(|_| server.watch(COLLECTION, &version)).collect::<Result<Vec<_>, _>>()?;
-    let (began, write, version) = (Instant::now(), &write, &version);
+    let began = Instant::now();
+    let write = &write;
+    let version = &version;
     std::thread::scope(|scope| {
         let watchers = watches.into_iter().map(|watch| scope.spawn(move || follow(server, watch, version)));
         let writers = (0..WRITERS).map(|first| {
@@ -73,7 +76,7 @@ fn rate(server: &Server, write: impl Fn(&mut Client, usize) -> anyhow::Result<Va
                 (first..OBJECTS).step_by(WRITERS).try_for_each(|number| write(&mut client, number).map(drop))
             })
         });
-        let threads = Vec::from_iter(watchers.chain(writers));
+        let threads: Vec<_> = watchers.chain(writers).collect();
         threads.into_iter().try_for_each(|thread| thread.join().ok().context("a client has panicked")?)
     })?;
     Ok(f64::from(u32::try_from(OBJECTS)?) / began.elapsed().as_secs_f64())
@@ -81,7 +84,8 @@ fn rate(server: &Server, write: impl Fn(&mut Client, usize) -> anyhow::Result<Va
 
 /// Returns when each object has had an event. Both servers end a watch that lags, and its client resumes.
 fn follow(server: &Server, mut watch: Watch, from: &str) -> anyhow::Result<()> {
-    let (mut seen, mut version) = (HashSet::new(), from.to_owned());
+    let mut seen = HashSet::new();
+    let mut version = from.to_owned();
     while seen.len() < OBJECTS {
         let Ok(event) = watch.event() else {
             watch = server.watch(COLLECTION, &version)?;

@@ -40,8 +40,8 @@ fn main() {
     let shop = Shop::new();
     println!("| | seconds until the new version answers | requests | failed |\n|---|---|---|---|");
     for (name, runs, kills) in [("a push", PLAIN_RUNS, false), ("with the leader killed", KILLS, true)] {
-        let all = Vec::from_iter((0..runs).map(|run| shop.release(&format!("{name} {run}{END}"), kills)));
-        let times = Vec::from_iter(all.iter().map(|(took, ..)| format!("{:.1}", took.as_secs_f64())));
+        let all: Vec<_> = (0..runs).map(|run| shop.release(&format!("{name} {run}{END}"), kills)).collect();
+        let times: Vec<_> = all.iter().map(|(took, ..)| format!("{:.1}", took.as_secs_f64())).collect();
         let (requests, failed) =
             all.iter().fold((0, 0), |sum, (_, requests, failed)| (sum.0 + requests, sum.1 + failed));
         println!("| {name} | {} | {requests} | {failed} |", times.join(", "));
@@ -75,13 +75,16 @@ impl Shop {
     /// The time, and the numbers of all and of failed requests until the release has ended.
     fn release(&self, version: &str, kills: bool) -> (Duration, usize, usize) {
         let nodes = self.lab.docker("m1", &["node", "ls", "--format", "{{.ManagerStatus}} {{.Hostname}}"]).unwrap();
-        let (leader, has_ended) = (field(&nodes, "Leader"), AtomicBool::new(false));
+        let leader = field(&nodes, "Leader");
+        let has_ended = AtomicBool::new(false);
         let other = if leader == "m1" { "m2" } else { "m1" };
         std::fs::write(self.git.tree().join("version"), version).unwrap();
         let began = Instant::now();
         let measured = std::thread::scope(|scope| {
             let client = scope.spawn(|| {
-                let (mut took, mut requests, mut failed) = (None, 0, 0);
+                let mut took = None;
+                let mut requests = 0;
+                let mut failed = 0;
                 while (took.is_none() || !has_ended.load(Relaxed)) && began.elapsed() < TIMEOUT {
                     match self.lab.http(other, 80, "/") {
                         Ok(page) if page.ends_with(version) => drop(took.get_or_insert_with(|| began.elapsed())),
@@ -130,7 +133,8 @@ impl Shop {
     fn wait_for_end(&self, node: &str, commit: &str) {
         eventually("the commit is deployed", || {
             let state: Value = serde_json::from_str(&self.lab.skep(node, "stack following shop --json")?)?;
-            let (last, is_pending) = (&state["last"], state["is_pending"] == true);
+            let last = &state["last"];
+            let is_pending = state["is_pending"] == true;
             ensure!(last["commit"]["id"].as_str().is_some_and(|id| id.starts_with(commit)) && !is_pending, "{state}");
             ensure!(last["failure"].as_str().is_none_or(str::is_empty), "{state}");
             Ok(())

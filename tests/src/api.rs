@@ -125,7 +125,9 @@ pub(crate) fn read_head(stream: &mut impl BufRead) -> anyhow::Result<Head> {
     let mut line = String::new();
     ensure!(stream.read_line(&mut line)? > 0, "the connection was closed");
     let status = line.split(' ').nth(1).and_then(|s| s.parse().ok()).context("no HTTP answer")?;
-    let (mut length, mut is_chunked, mut is_kept) = (None, false, true);
+    let mut length = None;
+    let mut is_chunked = false;
+    let mut is_kept = true;
     loop {
         line.clear();
         ensure!(stream.read_line(&mut line)? > 0, "the connection was closed within the answer's head");

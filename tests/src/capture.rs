@@ -30,7 +30,8 @@ impl Capture {
     pub fn start(namespace: &Path) -> Self {
         let file = File::open(namespace).expect("the namespace is there");
         let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, (ready, is_ready)) = (stop.clone(), std::sync::mpsc::channel());
+        let stopped = stop.clone();
+        let (ready, is_ready) = std::sync::mpsc::channel();
         let reading = std::thread::spawn(move || {
             // Only this thread enters the namespace, and it ends there.
             move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
@@ -41,7 +42,8 @@ impl Capture {
             let pause = Some(Duration::from_millis(100));
             sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, pause).expect("a socket has a time-out");
             ready.send(()).expect("the test waits");
-            let (mut frames, mut buffer) = (Vec::new(), vec![0; 128 << 10]);
+            let mut frames = Vec::new();
+            let mut buffer = vec![0; 128 << 10];
             loop {
                 match recv(&fd, &mut buffer[..], RecvFlags::empty()) {
                     Ok((length, _)) => frames.push(buffer[..length].to_vec()),

@@ -66,7 +66,9 @@ impl Chromium {
         let mut process = command.spawn()?;
         let input = process.stdin.take().context("the input is a pipe")?;
         let output = BufReader::new(process.stdout.take().context("the output is a pipe")?);
-        let (calls, session, complaints) = (0, Value::Null, Vec::new());
+        let calls = 0;
+        let session = Value::Null;
+        let complaints = Vec::new();
         let mut browser = Self { process, input, output, calls, session, complaints, _profile: profile };
         let targets = browser.call("Target.getTargets", json!({}))?;
         let pages = targets["targetInfos"].as_array().into_iter().flatten();

@@ -39,7 +39,8 @@ impl Visitor {
             .strip_prefix("http://127.0.0.1:")
             .and_then(|rest| rest.split_once('/'))
             .context(address.clone())?;
-        (visitor.port, visitor.link) = (port.parse()?, format!("/{path}"));
+        visitor.port = port.parse()?;
+        visitor.link = format!("/{path}");
         Ok(visitor)
     }
 
@@ -66,7 +67,9 @@ impl Visitor {
     pub fn open(&self, request: &str, headers: &str, body: &str) -> anyhow::Result<TcpStream> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        let (port, length, cookie) = (self.port, body.len(), &self.cookie);
+        let port = self.port;
+        let length = body.len();
+        let cookie = &self.cookie;
         let cookie = if headers.contains("Authorization") { String::new() } else { format!("Cookie: {cookie}\r\n") };
         let request = format!("{request}{}_={}", if request.contains('?') { '&' } else { '?' }, self.proof);
         write!(

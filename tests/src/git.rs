@@ -37,11 +37,14 @@ impl GitServer {
     /// When a server does not start.
     pub fn start(lab: &Lab) -> anyhow::Result<Option<Self>> {
         let Some(program) = skep_test_support::missing::optional("SSHD") else { return Ok(None) };
-        let (dir, host) = (tempfile::tempdir()?, lab.gateway());
-        let (path, port) = (dir.path(), TcpListener::bind((&*host, 0))?.local_addr()?.port());
+        let dir = tempfile::tempdir()?;
+        let host = lab.gateway();
+        let path = dir.path();
+        let port = TcpListener::bind((&*host, 0))?.local_addr()?.port();
         run(Command::new("git").args(["init", "-q", "-b", "main", "shop"]).current_dir(path))?;
         run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", "host_key"]).current_dir(path))?;
-        let (folder, programs) = (path.display(), std::env::var("PATH")?);
+        let folder = path.display();
+        let programs = std::env::var("PATH")?;
         let mut config = format!(
             "ListenAddress {host}:{port}\nHostKey {folder}/host_key\nAuthorizedKeysFile {folder}/keys\nStrictModes no\n\
              PasswordAuthentication no\nPidFile none\nForceCommand PATH='{programs}' git shell -c \"$SSH_ORIGINAL_COMMAND\"\n"
@@ -49,7 +52,9 @@ impl GitServer {
         // Since OpenSSH 9.8 it consists of several programs.
         for (option, name) in [("SshdSessionPath", "sshd-session"), ("SshdAuthPath", "sshd-auth")] {
             let part = program.with_file_name("../usr/lib/openssh").join(name);
-            config.extend(part.exists().then(|| format!("{option} {}\n", part.display())));
+            if part.exists() {
+                config.push(format!("{option} {}\n", part.display()));
+            }
         }
         std::fs::write(path.join("sshd_config"), config)?;
         std::fs::write(path.join("passwd"), "git:*:0:0::/:/bin/sh\nsshd:*:100:65534::/run/sshd:/bin/false\n")?;
@@ -119,11 +124,13 @@ fn serve_https(host: &str, root: &Path) -> anyhow::Result<String> {
     let config = ServerConfig::builder_with_provider(skep_io::tls::provider());
     let config = config.with_safe_default_protocol_versions()?.with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key.into())?);
-    let (listener, root) = (TcpListener::bind((host, 0))?, root.to_owned());
+    let listener = TcpListener::bind((host, 0))?;
+    let root = root.to_owned();
     let address = listener.local_addr()?.to_string();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (config, root) = (Arc::clone(&config), root.clone());
+            let config = Arc::clone(&config);
+            let root = root.clone();
             // A client that does not trust the certificate hangs up.
             std::thread::spawn(move || answer(StreamOwned::new(ServerConnection::new(config)?, stream), &root));
         }
@@ -143,7 +150,7 @@ fn answer(stream: StreamOwned<ServerConnection, TcpStream>, root: &Path) -> anyh
     stream.read_exact(&mut body)?;
     let login = BASE64_STANDARD.decode(header("authorization").rsplit(' ').next().unwrap_or_default())?;
     let is_allowed = login.ends_with(format!(":{TOKEN}").as_bytes());
-    let words = Vec::from_iter(head.iter().take(1).flat_map(|line| line.split(' ')));
+    let words: Vec<_> = head.iter().take(1).flat_map(|line| line.split(' ')).collect();
     let [method, target, _] = words[..] else { anyhow::bail!("no request") };
     let (status, output) = if is_allowed && let Some((_, name)) = target.split_once("/info/lfs/objects/") {
         ("200 OK", [&b"\r\n"[..], &lfs(root, header("host"), name, &body)?].concat())

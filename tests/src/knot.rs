@@ -30,7 +30,9 @@ impl Knot {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let free = || TcpListener::bind((lab.gateway(), 0)).and_then(|port| port.local_addr()).expect("it is ours");
         let address = std::iter::repeat_with(free).find(|port| UdpSocket::bind(port).is_ok()).expect("it is endless");
-        let (path, ip, port) = (dir.path().display(), address.ip(), address.port());
+        let path = dir.path().display();
+        let ip = address.ip();
+        let port = address.port();
         let secret = KEY.rsplit(':').next().unwrap_or_default();
         let config = format!(
             "server:\n  rundir: {path}\n  listen: {ip}@{port}\n  udp-workers: 1\n  tcp-workers: 1\n\

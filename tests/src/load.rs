@@ -40,7 +40,9 @@ impl Load {
             move |address: &SocketAddr, own: &mut Option<SocketAddr>| {
                 let mut stream = open.remove(address).map_or_else(|| connect(address).map(BufReader::new), Ok)?;
                 *own = stream.get_ref().local_addr().ok();
-                open.extend(post(&mut stream, host)?.then_some((*address, stream)));
+                if post(&mut stream, host)? {
+                    open.push((*address, stream));
+                }
                 Ok(())
             }
         })
@@ -52,9 +54,13 @@ impl Load {
     {
         let addresses: Vec<SocketAddr> = addresses.iter().map(|a| a.parse().expect("an address")).collect();
         let stop = Arc::new(AtomicBool::default());
-        let (answered, slow) = (Arc::new(AtomicU64::default()), Arc::new(AtomicU64::default()));
+        let answered = Arc::new(AtomicU64::default());
+        let slow = Arc::new(AtomicU64::default());
         let client = |number: usize| {
-            let (stop, answered, slow, addresses) = (stop.clone(), answered.clone(), slow.clone(), addresses.clone());
+            let stop = stop.clone();
+            let answered = answered.clone();
+            let slow = slow.clone();
+            let addresses = addresses.clone();
             let mut ask = new_client();
             std::thread::spawn(move || {
                 let mut failures = Vec::new();

@@ -40,7 +40,8 @@ impl Registry {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let port = TcpListener::bind("0.0.0.0:0").and_then(|l| l.local_addr()).expect("a free port").port();
-        let (data, users) = (dir.path().join("data"), dir.path().join("htpasswd"));
+        let data = dir.path().join("data");
+        let users = dir.path().join("htpasswd");
         std::fs::write(&users, HTPASSWD).expect("a file");
         let config = json!({
             "version": 0.1,

@@ -112,7 +112,8 @@ impl Reader {
     fn run(&mut self, lab: &Lab, node: &str, command: &str, page: &[&str]) -> anyhow::Result<()> {
         let words: Vec<&str> = command.split(' ').map(|word| self.copied(word)).collect();
         let command = words.join(" ").replace(DEFAULT_ROOT, &lab.daemon_root(node).to_string_lossy());
-        let (home, config) = (self.home.path().display(), self.config());
+        let home = self.home.path().display();
+        let config = self.config();
         let setup = format!("export HOME={home} PATH={home}/bin:$PATH SKEP_CONFIG={}; cd {home}", config.display());
         // The output goes to a file, to have both streams in their order, also of a command that fails.
         let script = format!("{setup}; exec >.output 2>&1; {command}");
@@ -177,7 +178,8 @@ fn is_like(page: &[&str], lines: &[&str]) -> bool {
 }
 
 fn is_like_line(page: &str, line: &str) -> bool {
-    let (page, line): (Vec<&str>, Vec<&str>) = (page.split_whitespace().collect(), line.split_whitespace().collect());
+    let page: Vec<&str> = page.split_whitespace().collect();
+    let line: Vec<&str> = line.split_whitespace().collect();
     page.len() == line.len() && page.iter().zip(&line).all(|(page, word)| is_like_word(page, word))
 }
 

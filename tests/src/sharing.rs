@@ -16,7 +16,8 @@ pub type Case = (&'static str, fn(&Lab));
 /// # Panics
 /// With the names of the cases that failed. The case after one of them gets a new lab.
 pub fn share_lab(managers: u16, workers: u16, cases: &[Case]) {
-    let (mut shared, mut failed) = (None, Vec::new());
+    let mut shared = None;
+    let mut failed = Vec::new();
     for (name, case) in cases {
         eprintln!("--- {name}");
         let run = || {

@@ -45,7 +45,8 @@ impl SmallDisk {
     /// # Errors
     /// When writing ends for another reason.
     pub fn fill(&self) -> anyhow::Result<()> {
-        let (mut file, block) = (File::create(self.0.join("fill"))?, vec![1; 1 << 20]);
+        let mut file = File::create(self.0.join("fill"))?;
+        let block = vec![1; 1 << 20];
         let error = std::iter::repeat_with(|| file.write_all(&block)).find_map(Result::err);
         ensure!(error.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::StorageFull), "{error:?}");
         Ok(())

@@ -40,7 +40,8 @@ impl Terminal {
         let child = session.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave).spawn()?;
         let master = File::from(master);
         let screen = Arc::new(Mutex::new(String::new()));
-        let (mut reader, shown) = (master.try_clone()?, screen.clone());
+        let mut reader = master.try_clone()?;
+        let shown = screen.clone();
         // Reading fails, and the thread ends, when the last program has closed the terminal.
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];

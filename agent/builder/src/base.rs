@@ -55,7 +55,8 @@ impl Build<'_> {
             let draft = step.end_with(self.find_image(name, platform, &hold).await)?;
             let base = draft.ancestors.first().map(Digest::to_string);
             let mut state = State::new(draft, hold);
-            (state.step, state.base) = (Some(step.id), base);
+            state.step = Some(step.id);
+            state.base = base;
             Ok::<_, BuildError>(state)
         });
         found.await.cloned()
@@ -64,7 +65,8 @@ impl Build<'_> {
     /// The node's names stand for images of its own platform, unless a user has pulled another one. A build never changes
     /// that: images for other platforms get no name.
     async fn find_image(&self, name: &str, platform: &str, hold: &Hold) -> Result<Draft, BuildError> {
-        let (images, wanted) = (self.builder.images(), self.platform(platform)?);
+        let images = self.builder.images();
+        let wanted = self.platform(platform)?;
         // A few digits would find the images of others by guessing.
         let digits = name.trim_start_matches("sha256:");
         let is_short_id = digits.len() < 12 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -104,7 +106,8 @@ impl Build<'_> {
         futures_util::future::try_join_all(fetches).await.map_err(errors::image)?;
         let mut draft = Draft::of(&source.document, source.layers.clone()).map_err(errors::image)?;
         draft.ancestors.push(Digest::of(source.document.as_bytes()));
-        let (cache, created) = (self.builder.cache().clone(), (self.builder.builds.0.clock)());
+        let cache = self.builder.cache().clone();
+        let created = (self.builder.builds.0.clock)();
         let description = format!("pulled from {} for {platform}", complete(name));
         blocking(move || {
             for layer in source.layers.iter().cloned() {

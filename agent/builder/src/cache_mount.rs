@@ -40,7 +40,8 @@ impl Build<'_> {
         is_fresh: bool,
         prepared: &mut Prepared,
     ) -> Result<(), BuildError> {
-        let (mount, name) = (wanted.mount.clone(), wanted.cache_name());
+        let mount = wanted.mount.clone();
+        let name = wanted.cache_name();
         // One step at a time opens, empties and fills a folder.
         let opening = self.builder.builds.0.mounts.lock(format!("\0{name}")).await;
         let (folder, is_shared) = self.cache_folder(&mount, &name).await?;
@@ -51,7 +52,8 @@ impl Build<'_> {
             let own = cell.get_or_try_init(|| self.empty(path.clone(), is_shared)).await?;
             path = own.clone().unwrap_or(path);
         }
-        let (layers, mount_point) = (self.folders_of(wanted), mount_point(&self.builder.builds.0.root));
+        let layers = self.folders_of(wanted);
+        let mount_point = mount_point(&self.builder.builds.0.root);
         let source = blocking(move || {
             let made = make_cache(&mount, &path, layers.as_deref(), &mount_point);
             // With files to begin with, the source was theirs.
@@ -66,7 +68,9 @@ impl Build<'_> {
 
     /// The folder of a name, and whether another step uses it.
     async fn cache_folder(&self, mount: &Mount, name: &str) -> Result<(Folder, bool), BuildError> {
-        let (cache, name, sharing) = (self.builder.cache().clone(), name.to_owned(), mount.sharing);
+        let cache = self.builder.cache().clone();
+        let name = name.to_owned();
+        let sharing = mount.sharing;
         let description = format!("cached mount {} from exec", mount.target);
         blocking(move || {
             let mut number = 0;

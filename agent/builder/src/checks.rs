@@ -22,7 +22,8 @@ impl Build<'_> {
     /// The findings in these stages. With `may_ask`, the configurations of images that the build has not used are read,
     /// if need be from their registries.
     pub async fn check(&self, stages: &[usize], may_ask: bool) -> Vec<Warning> {
-        let (mut images, mut found) = (BTreeMap::new(), Vec::new());
+        let mut images = BTreeMap::new();
+        let mut found = Vec::new();
         for number in stages.iter().copied() {
             let Ok((Base::Image(name), platform)) = self.file.base(number, &self.expander, &self.global) else {
                 continue;
@@ -84,7 +85,8 @@ impl Build<'_> {
         if !may_ask || self.context_for(name, platform).is_some() {
             return None;
         }
-        let (images, wanted) = (self.builder.images(), self.platform(platform).ok()?);
+        let images = self.builder.images();
+        let wanted = self.platform(platform).ok()?;
         let local = images.resolve(name, PullPolicy::Never, None).await.ok();
         let local = local.and_then(|image| images.draft_of(&images.new_hold(), &image).ok());
         if local.as_ref().is_some_and(|draft| draft.platform.runs_on(&wanted))

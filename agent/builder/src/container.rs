@@ -125,7 +125,8 @@ impl StepContainer {
     /// Removes the container, and returns when that is done. The removal continues when the build is cancelled.
     pub async fn remove(mut self) {
         self.is_removed = true;
-        let (builder, id) = (self.builder.clone(), self.id);
+        let builder = self.builder.clone();
+        let id = self.id;
         // Fails when the daemon ends, and the next one removes it.
         let _ = skep_io::task::spawn(async move { remove(&builder, id).await }).await;
     }
@@ -135,7 +136,8 @@ impl Drop for StepContainer {
     fn drop(&mut self) {
         // Without a runtime the daemon ends, and the next one removes it.
         if let (false, Ok(runtime)) = (self.is_removed, tokio::runtime::Handle::try_current()) {
-            let (builder, id) = (self.builder.clone(), self.id);
+            let builder = self.builder.clone();
+            let id = self.id;
             runtime.spawn(async move { remove(&builder, id).await });
         }
     }

@@ -119,7 +119,8 @@ pub async fn receive(root: &Path, archive: Archive) -> Result<Arc<dyn ClientFile
     let failed = |error| errors::io("making a directory for the context", &error);
     let work = Arc::new(WorkDir::new(root).map_err(failed)?);
     let folder = work.folder("fs").map_err(failed)?;
-    let (into, held) = (folder.clone(), work.clone());
+    let into = folder.clone();
+    let held = work.clone();
     let unpacked = feed(archive, |reader| {
         blocking(move || {
             let unpacked = unpack_context(reader, &into).map_err(|error| errors::archive(&error));
@@ -142,7 +143,8 @@ struct LocalFolder {
 #[async_trait::async_trait]
 impl ClientFiles for LocalFolder {
     async fn read(&self, path: &str, limit: usize) -> Result<Option<Bytes>, BuildError> {
-        let (root, path) = (self.path.clone(), path.to_owned());
+        let root = self.path.clone();
+        let path = path.to_owned();
         blocking(move || {
             let failed = |error| errors::io(&format!("reading {path}"), &error);
             let place = skep_archive::resolve(&open_folder(&root).map_err(failed)?, path.as_bytes());
@@ -207,7 +209,8 @@ impl Build<'_> {
 
     /// The `--build-context` of this name, with its key. One for the platform comes before one for all.
     pub fn context_for(&self, name: &str, platform: &str) -> Option<(&String, &Context)> {
-        let (name, wanted) = (context_name(name), self.platform(platform).ok());
+        let name = context_name(name);
+        let wanted = self.platform(platform).ok();
         let ranked = self.request.contexts.iter().filter_map(|(key, context)| {
             let (known, only) = key.split_once("::").map_or((&key[..], None), |(known, only)| (known, Some(only)));
             let fits = only.is_none_or(|only| only.parse::<Platform>().ok() == wanted);
@@ -259,7 +262,7 @@ impl Build<'_> {
         let mut received = self.received.lock().await;
         let is_covered =
             received.include.is_empty() || paths.iter().all(|path| received.include.binary_search(path).is_ok());
-        if let Some(folder) = received.folder.as_ref().filter(|_| is_covered) {
+        if is_covered && let Some(folder) = received.folder.as_ref() {
             return Ok(folder.clone());
         }
         let mut include = self.wanted.clone();

@@ -37,7 +37,9 @@ impl Build<'_> {
     ) -> Result<Made, BuildError> {
         let expand = |text: &str| self.expander.word(text, &|name: &str| state.value(name)).map_err(invalid);
         let exclude = copy.exclude.iter().map(|pattern| expand(pattern)).collect::<Result<Vec<_>, _>>()?;
-        let (path, chown, chmod) = (expand(&copy.target)?, expand(&copy.chown)?, expand(&copy.chmod)?);
+        let path = expand(&copy.target)?;
+        let chown = expand(&copy.chown)?;
+        let chmod = expand(&copy.chmod)?;
         let checksum = expand(&copy.checksum)?;
         let is_heredoc = |word: &&String| copy.heredocs.iter().any(|heredoc| heredoc.word == **word);
         let mut patterns = Vec::new();
@@ -49,7 +51,8 @@ impl Build<'_> {
         if !checksum.is_empty() && urls.len() + repositories.len() != 1 {
             return Err(invalid("checksum requires a single source with a URL"));
         }
-        let (images, mut inputs) = (self.builder.images(), Vec::new());
+        let images = self.builder.images();
+        let mut inputs = Vec::new();
         if !patterns.is_empty() {
             let root = match self.files(&copy.from, stage, instruction.lines, &instruction.kind).await? {
                 Files::Folder(folder) => Root::Folder(Unkeyed((folder.path.clone(), folder.ignore.clone()))),
@@ -111,7 +114,8 @@ impl Build<'_> {
         }
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let _cancel = Cancel(is_cancelled.clone());
-        let (reading, cancelled) = (work.clone(), is_cancelled.clone());
+        let reading = work.clone();
+        let cancelled = is_cancelled.clone();
         keys.push(blocking(move || reading.key_by_content(&cancelled)).await?);
         let _alone = self.builder.builds.0.steps.lock(keys[keys.len() - 1].clone()).await;
         if let Some(found) = self.cached(state, &keys).await {
@@ -147,9 +151,12 @@ impl Build<'_> {
         if let Some(found) = self.cached(state, std::slice::from_ref(&key)).await {
             return Ok(Some(found));
         }
-        let ((below, paths, user, _), at) = (step, self.now());
+        let (below, paths, user, _) = step;
+        let at = self.now();
         let mount_point = mount_point(&self.builder.builds.0.root);
-        let (known, given, place) = (below.clone(), paths.clone(), mount_point.clone());
+        let known = below.clone();
+        let given = paths.clone();
+        let place = mount_point.clone();
         let exists = blocking(move || {
             let lower = Merged::open(&known.folders.0, &place, OverlayApi::default());
             let lower = lower.map_err(|error| errors::io("opening the layers", &error))?;
@@ -179,7 +186,8 @@ impl Build<'_> {
             let text = format!("{:?} cannot be the name of a file", heredoc.name);
             return Err(BuildError::new(BuildErrorKind::Invalid, text));
         }
-        let (path, at) = (folder.join(&heredoc.name), self.now());
+        let path = folder.join(&heredoc.name);
+        let at = self.now();
         blocking(move || {
             let written = fs::write(&path, text).and_then(|()| finish_file(&path, 0o644, at));
             written.map_err(|error| errors::io("writing a heredoc", &error))
@@ -189,7 +197,8 @@ impl Build<'_> {
 
     async fn fetch(&self, url: &str, checksum: &str, folder: &Path) -> Result<(), BuildError> {
         let (path, modified) = download(url, folder).await?;
-        let (checksum, url) = (checksum.to_owned(), url.to_owned());
+        let checksum = checksum.to_owned();
+        let url = url.to_owned();
         blocking(move || {
             let failed = |error| errors::io("reading a download", &error);
             if !checksum.is_empty() {

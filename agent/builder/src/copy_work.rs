@@ -207,7 +207,8 @@ impl CopyWork {
 
     /// The key by the digest of all sources.
     pub fn key_by_content(&self, is_cancelled: &AtomicBool) -> Result<String, BuildError> {
-        let (step, mut count) = (&self.step, 0);
+        let step = &self.step;
+        let mut count = 0;
         let mut key = Fingerprint::of("copy.content", step);
         // Only the first input, the context or a stage, has something of its own to leave out.
         let filter = step.filter(self.inputs.first())?;

@@ -21,7 +21,8 @@ pub async fn describe(
     let root = &builder.builds.0.root;
     let work = WorkDir::new(root).map_err(|error| errors::io("making a directory for the build", &error))?;
     let definition = definition(&request, work.path()).await?;
-    let (name, source) = (definition.name.clone(), definition.source.clone());
+    let name = definition.name.clone();
+    let source = definition.source.clone();
     let parsed = Dockerfile::parse(&source);
     match question {
         Question::Lint => Ok(match Build::open(builder, request, BuildEvents::new(drop), work, definition) {

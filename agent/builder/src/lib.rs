@@ -79,7 +79,9 @@ impl Builds {
     pub fn open(root: PathBuf, images: Images, clock: Clock) -> io::Result<Self> {
         let cache = Cache::open(root.clone(), images, clock.clone())?;
         work_dir::clean(&root)?;
-        let (known, steps, mounts) = (Arc::default(), KeyLocks::default(), KeyLocks::default());
+        let known = Arc::default();
+        let steps = KeyLocks::default();
+        let mounts = KeyLocks::default();
         let inner = Inner { root, cache, clock, known, steps, mounts };
         Ok(Self(Arc::new(inner)))
     }
@@ -91,7 +93,7 @@ impl Builds {
     pub fn forget_layers(&self, layers: &std::collections::BTreeSet<skep_proto::digest::Digest>) -> io::Result<()> {
         let entries = self.0.cache.list().into_iter().map(|(entry, ..)| entry);
         let of_layers = entries.filter(|entry| entry.layer.as_ref().is_some_and(|own| layers.contains(&own.diff_id)));
-        let ids = Vec::from_iter(of_layers.map(|entry| entry.id));
+        let ids: Vec<_> = of_layers.map(|entry| entry.id).into_iter().collect();
         if ids.is_empty() { Ok(()) } else { self.0.cache.prune(&Prune { ids, ..Prune::default() }).map(drop) }
     }
 }

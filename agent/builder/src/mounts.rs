@@ -89,7 +89,8 @@ impl Build<'_> {
             Files::Layers(state) => return Ok(Fingerprint::of("layers", &state.layers(self.builder.images())).finish()),
             Files::Folder(folder) => folder.clone(),
         };
-        let (source, known) = (source.to_owned(), self.builder.builds.0.known.clone());
+        let source = source.to_owned();
+        let known = self.builder.builds.0.known.clone();
         blocking(move || {
             let root = open_folder(&folder.path).map_err(|error| errors::io("opening the context", &error))?;
             let found = find(&root, &source, Wildcards::None, &Ignore::default()).map_err(|_| not_found(&source))?;
@@ -141,7 +142,8 @@ impl Build<'_> {
 
     /// The path on the node that a bind mount shows.
     async fn bind_source(&self, mount: &Mount, layers: Vec<PathBuf>, dir: PathBuf) -> Result<PathBuf, BuildError> {
-        let (source, is_writable) = (mount.source.clone(), mount.is_writable);
+        let source = mount.source.clone();
+        let is_writable = mount.is_writable;
         blocking(move || {
             let failed = |error: io::Error| errors::io("mounting the files of a step", &error);
             // One folder can be shown as it is. What a step writes is lost, so that it needs a layer of its own.
@@ -255,7 +257,8 @@ async fn forward(listener: UnixListener, client: Arc<dyn BuildClient>, id: Strin
     let mut connections = JoinSet::new();
     while let Ok((mut process, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let (client, id) = (client.clone(), id.clone());
+        let client = client.clone();
+        let id = id.clone();
         connections.spawn(async move {
             if let Ok(Some(mut agent)) = client.ssh_agent(&id).await {
                 // Either side may close its connection at any time.

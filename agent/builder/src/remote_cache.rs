@@ -78,7 +78,8 @@ impl Build<'_> {
     pub(super) async fn imported(&self, state: &State, keys: &[String]) -> Option<Made> {
         for source in self.sources.get_or_init(|| self.open_sources()).await {
             let Some(at) = keys.iter().find_map(|key| source.by_key.get(key).copied()) else { continue };
-            let (layer, known) = (&source.image.layers[at], &source.layers[at]);
+            let layer = &source.image.layers[at];
+            let known = &source.layers[at];
             match self.fetch_layer(state, source, layer).await {
                 Ok(()) => return Some(Made::imported(layer.clone(), known.clone())),
                 // The step runs then.
@@ -180,7 +181,8 @@ pub fn image(built: &[Built], is_max: bool) -> Result<Built, BuildError> {
     let first = states.first().ok_or_else(|| super::errors::invalid("no result to export"))?;
     let others = states.iter().flat_map(|state| &state.stages).filter(|_| is_max);
     let mut draft = Draft::scratch(first.draft.platform.clone());
-    let (mut known, mut keys) = (BTreeSet::new(), Vec::new());
+    let mut known = BTreeSet::new();
+    let mut keys = Vec::new();
     for stage in states.iter().chain(others) {
         for (layer, found_by) in stage.draft.layers.iter().zip(&stage.keys) {
             if !found_by.keys.is_empty() && known.insert(found_by.keys.clone()) {
@@ -192,6 +194,7 @@ pub fn image(built: &[Built], is_max: bool) -> Result<Built, BuildError> {
     draft.cache = Some(entry(&keys));
     // `stages` keeps the layers of all of them.
     let mut state = State::clone(first);
-    (state.draft, state.stages) = (draft, states);
+    state.draft = draft;
+    state.stages = states;
     Ok(result::built(state))
 }

@@ -27,7 +27,9 @@ pub struct Reporter {
 
 impl Reporter {
     pub fn new(events: BuildEvents, client: Arc<dyn BuildClient>, clock: Clock) -> Self {
-        let (count, number, next) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicU32::new(0));
+        let count = AtomicUsize::new(0);
+        let number = AtomicUsize::new(0);
+        let next = AtomicU32::new(0);
         Self { events, client, clock, count, number, next }
     }
 

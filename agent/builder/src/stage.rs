@@ -122,8 +122,11 @@ async fn build_stages(build: &Build<'_>, target: usize, needed: &[usize]) -> Res
         return Err(BuildError::new(BuildErrorKind::Failed, "No image was generated. Is your Dockerfile empty?"));
     }
     // The image is for the platform that was asked for, whichever its last stage began with (BuildKit does the same).
-    if let Some(text) = build.request.platform.as_ref().filter(|_| !build.request.client.is_classic()) {
-        let (wanted, has) = (build.platform("")?, &state.draft.platform);
+    if let Some(text) = build.request.platform.as_ref()
+        && !build.request.client.is_classic()
+    {
+        let wanted = build.platform("")?;
+        let has = &state.draft.platform;
         if (&has.os, &has.architecture) != (&wanted.os, &wanted.architecture) || text.split('/').count() > 2 {
             state.draft.platform = wanted;
         }
@@ -270,7 +273,8 @@ impl<'a> Build<'a> {
         let makes_step = |i: &&&Instruction| matches!(i.kind, Kind::Run(_) | Kind::Copy(_) | Kind::Workdir(_));
         let base = self.file.base(number, &self.expander, &self.global).map_err(|error| self.at(error))?.0;
         let first = usize::from(matches!(base, Base::Image(_)));
-        let (mut at, total) = (first, all.iter().filter(makes_step).count() + first);
+        let mut at = first;
+        let total = all.iter().filter(makes_step).count() + first;
         let prefix = match (self.file.stages.len(), stage.name.as_str()) {
             (1, _) => String::new(),
             (_, "") => format!("stage-{number} "),

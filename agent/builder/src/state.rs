@@ -71,7 +71,8 @@ pub struct State {
 impl State {
     /// Begins with an image.
     pub fn new(draft: Draft, hold: Hold) -> Self {
-        let (mut env, mut image_env) = (Variables::default(), HashMap::new());
+        let mut env = Variables::default();
+        let mut image_env = HashMap::new();
         for (at, (name, value)) in
             draft.config.env.iter().enumerate().filter_map(|(at, entry)| Some((at, entry.split_once('=')?)))
         {
@@ -127,7 +128,8 @@ impl State {
     /// Sets a variable of the image.
     fn set_env(&mut self, name: &str, value: &str) {
         self.env.set(name, value);
-        let (entry, env) = (format!("{name}={value}"), &mut self.draft.config.env);
+        let entry = format!("{name}={value}");
+        let env = &mut self.draft.config.env;
         let at = *self.image_env.entry(name.to_owned()).or_insert(env.len());
         match env.get_mut(at) {
             Some(known) => *known = entry,

@@ -60,7 +60,8 @@ impl Build<'_> {
                 let dir = self.expander.word(dir, &|name: &str| state.value(name)).map_err(errors::invalid)?;
                 let dir = clean_absolute(&state.absolute(&dir));
                 state.draft.config.dir.clone_from(&dir);
-                let (text, user) = (format!("WORKDIR {dir}"), state.draft.config.user.clone());
+                let text = format!("WORKDIR {dir}");
+                let user = state.draft.config.user.clone();
                 self.directories(state, vec![dir], user, &self.reporter.step(title, inputs), &text).await?;
             }
             kind => {
@@ -109,8 +110,8 @@ impl Build<'_> {
     async fn record(&self, state: &mut State, text: &str) -> Result<(), BuildError> {
         if self.request.client.follows_instructions() && !self.is_cache_inline() {
             let key = Fingerprint::of("mark", &(&state.lineage, text)).finish();
-            let (cache, again) =
-                (self.builder.cache().clone(), state.no_cache || !self.may_reuse_instruction(text).await);
+            let cache = self.builder.cache().clone();
+            let again = state.no_cache || !self.may_reuse_instruction(text).await;
             let (created, is_cached) = blocking(move || Ok::<_, BuildError>(cache.mark(&key, again))).await?;
             state.draft.created = created;
             if is_cached {

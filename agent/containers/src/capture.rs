@@ -78,7 +78,8 @@ pub fn while_frozen(
 ) -> Result<Duration, CaptureError> {
     let runtime = Handle::current();
     let frozen = runtime.block_on(runner.freeze_volumes(volumes, limit));
-    let (frozen, began) = (frozen.map_err(|error| CaptureError::Freeze(chain(&error)))?, Instant::now());
+    let frozen = frozen.map_err(|error| CaptureError::Freeze(chain(&error)))?;
+    let began = Instant::now();
     // It continues after the shims have thawed by themselves, to find out how long a pause is needed.
     let done = work();
     let needed = began.elapsed();

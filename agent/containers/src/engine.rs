@@ -340,7 +340,8 @@ impl Engine for NodeEngine {
         let SharedImage { documents: PeerImage { manifest, index, .. }, origin } = found;
         let Origin { tagged_at, is_local, platform } = origin;
         let platform = platform.map(|platform| platform.to_string()).unwrap_or_default();
-        let (manifest, index) = (manifest.into(), index.map(|digest| digest.to_string()));
+        let manifest = manifest.into();
+        let index = index.map(|digest| digest.to_string());
         Ok(SharedManifest { manifest, index, tagged_at, is_local, platform })
     }
 
@@ -532,7 +533,8 @@ impl Engine for NodeEngine {
     }
 
     async fn remove_link(&self, reference: &Reference, alias: &str) -> Result<(), EngineError> {
-        let (id, alias) = (self.find(reference)?, alias.to_owned());
+        let id = self.find(reference)?;
+        let alias = alias.to_owned();
         self.change(id, |this| async move { this.remove_link(id, &alias).await }).await
     }
 

@@ -128,7 +128,8 @@ fn named(error: EngineError, reference: &str) -> EngineError {
 
 /// The configuration of a container, as far as an image has it.
 fn config_of(container: &Container, image: &ImageConfig) -> ImageConfig {
-    let (spec, process) = (&container.config.spec, &container.process);
+    let spec = &container.config.spec;
+    let process = &container.process;
     let or_image = |own: &str, image: &str| if own.is_empty() { image.to_owned() } else { own.to_owned() };
     let mut config = ImageConfig {
         user: process.user.clone(),

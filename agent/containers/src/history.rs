@@ -17,15 +17,16 @@ impl NodeEngine {
     }
 
     pub(super) async fn failures(&self, query: HistoryQuery) -> Result<Failures, EngineError> {
-        let (pattern, history) =
-            (query.check().map_err(|error| EngineError::Invalid(error.to_string()))?, self.runner.containers.history());
+        let pattern = query.check().map_err(|error| EngineError::Invalid(error.to_string()))?;
+        let history = self.runner.containers.history();
         let failures = blocking(move || history?.failures(&query, pattern.as_ref())).await;
         failures.map_err(|error| errors::internal("reading the failures of tasks", error))
     }
 
     pub(super) async fn load_history(&self, query: HistoryQuery) -> Result<LoadHistory, EngineError> {
         query.check().map_err(|error| EngineError::Invalid(error.to_string()))?;
-        let (history, now) = (self.runner.containers.history(), (self.inner.clock)());
+        let history = self.runner.containers.history();
+        let now = (self.inner.clock)();
         blocking(move || history?.load(&query, now)).await.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidInput => EngineError::Invalid(error.to_string()),
             _ => errors::internal("reading the load of services", error),

@@ -44,7 +44,8 @@ impl NodeEngine {
         let steps = steps.map_err(errors::image)?.map(|step| step.map_err(errors::image));
         // dockerd names the repository, also when a single tag was pushed.
         let repository = Reference::parse_untagged(reference).map_or(reference.to_owned(), |r| r.familiar_name());
-        let (this, mut failed) = (self.clone(), false);
+        let this = self.clone();
+        let mut failed = false;
         let end = futures_util::stream::once(async { None });
         let steps = steps.map(Some).chain(end).filter_map(move |step| {
             match &step {

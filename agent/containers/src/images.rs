@@ -19,7 +19,8 @@ impl NodeEngine {
     ) -> Result<BoxStream<'static, Result<PullProgress, EngineError>>, EngineError> {
         let progress = self.runner.images.pull(reference, platform.as_deref(), auth.as_ref()).await;
         let progress = progress.map_err(errors::image)?.map(|step| step.map_err(errors::image));
-        let (this, reference) = (self.clone(), reference.to_owned());
+        let this = self.clone();
+        let reference = reference.to_owned();
         let mut failed = false;
         // The event follows the last step: the image exists by then.
         let end = futures_util::stream::once(async { None });

@@ -145,7 +145,8 @@ mod tests {
 
     #[tokio::test]
     async fn each_installation_keeps_an_id_of_its_own() {
-        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let one = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let id = engine_id(one.path()).await.unwrap();
         assert_eq!(engine_id(one.path()).await.unwrap(), id);
         assert_ne!(engine_id(other.path()).await.unwrap(), id);

@@ -131,12 +131,15 @@ impl NodeEngine {
     /// When the record of networks, `network/local.json` in the root, cannot be opened or written.
     pub async fn open(parts: EngineParts) -> Result<Self, EngineError> {
         let EngineParts { runner, cluster, peers, facts, clock } = parts;
-        let (path, now) = (facts.root.join(networks::RECORD), clock());
+        let path = facts.root.join(networks::RECORD);
+        let now = clock();
         let networks = skep_io::task::spawn_blocking(move || Networks::open(path, now))
             .await
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))
             .map_err(|e| errors::internal("reading the record of networks", e))?;
-        let (root, images, at) = (facts.root.join("build"), runner.images.clone(), clock.clone());
+        let root = facts.root.join("build");
+        let images = runner.images.clone();
+        let at = clock.clone();
         let builds = skep_io::task::spawn_blocking(move || Builds::open(root, images, at))
             .await
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))

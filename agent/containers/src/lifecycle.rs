@@ -29,7 +29,8 @@ impl NodeEngine {
     }
 
     pub(super) async fn containers(&self, all: bool) -> Vec<Container> {
-        let (sandboxes, networks) = (self.runner.network.sandboxes().await, self.networks());
+        let sandboxes = self.runner.network.sandboxes().await;
+        let networks = self.networks();
         let known = self.runner.containers.list(true);
         // One that waits for its restart counts as running, as with Docker.
         let shown = known.iter().filter(|c| all || is_live(c.state.status)).cloned().map(|mut container| {
@@ -62,7 +63,7 @@ impl NodeEngine {
         root_binds::follow_unmounts(&mut config.spec.mounts, &self.inner.facts.root)?;
         // `docker run` asks for the start a few milliseconds later.
         self.runner.containers.warm_up();
-        let mut warnings = Vec::from_iter(apparmor::warning(&config));
+        let mut warnings: Vec<_> = apparmor::warning(&config).into_iter().collect();
         warnings.extend(shared_binds::warnings(&config.spec.mounts).await);
         warnings.extend(config.spec.mounts.iter().find_map(|mount| mount.lacks_on_node()).map(str::to_owned));
         self.pin_networks(&mut config).await?;
@@ -121,7 +122,8 @@ impl NodeEngine {
     }
 
     async fn start_by_task(&self, id: ContainerId) -> Result<(), EngineError> {
-        let (containers, before) = (&self.runner.containers, self.inspect(id)?.state.started_at);
+        let containers = &self.runner.containers;
+        let before = self.inspect(id)?.state.started_at;
         self.ask_task(id, Intent::Start);
         let done = containers.wait_for_intent(id, |intent| intent != Some(Intent::Start));
         let is_late = tokio::time::timeout(TASK_START, done).await.is_err();
@@ -200,7 +202,8 @@ impl NodeEngine {
 
     /// Attaches the container to its networks.
     pub(crate) async fn connect_container(&self, container: &Container) -> Result<Start, EngineError> {
-        let (config, hostname) = (&container.config, &container.process.hostname);
+        let config = &container.config;
+        let hostname = &container.process.hostname;
         if let NetworkMode::ContainerNamed(name) = &config.network {
             let other = self.find(name)?;
             if other == config.id {

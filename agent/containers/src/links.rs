@@ -168,7 +168,8 @@ mod tests {
     fn inspection_shows_current_names_in_both_directions() {
         let mut web = container(config(NetworkMode::Bridge), skep_proto::model::engine::ContainerStatus::Exited);
         let mut app = web.clone();
-        (app.config.id, app.config.name) = (ContainerId([1; 32]), "app".into());
+        app.config.id = ContainerId([1; 32]);
+        app.config.name = "app".into();
         app.config.links = vec![ContainerLink { container: web.config.id, name: "former".into(), alias: "db".into() }];
         let all = [web.clone(), app.clone()];
         show(&mut web, &all);

@@ -51,7 +51,7 @@ impl NodeEngine {
 fn open_ports(table: &str) -> BTreeSet<u16> {
     const LISTEN: &str = "0A";
     let port = |line: &str| {
-        let [_, local, _, LISTEN] = Vec::from_iter(line.split_whitespace().take(4))[..] else { return None };
+        let [_, local, _, LISTEN] = line.split_whitespace().take(4).collect::<Vec<_>>()[..] else { return None };
         u16::from_str_radix(local.trim_start_matches('0').strip_prefix(':')?, 16).ok()
     };
     table.lines().filter_map(port).collect()

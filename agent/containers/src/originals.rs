@@ -71,7 +71,8 @@ impl Original {
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(self.place(&folder))? {
                 let entry = entry?;
-                let (name, kind) = (join(&folder, entry.file_name().as_bytes()), entry.file_type()?);
+                let name = join(&folder, entry.file_name().as_bytes());
+                let kind = entry.file_type()?;
                 // Editors leave backups and swap files.
                 let is_left_out = entry.file_name().as_bytes() == GIT
                     || name.ends_with(b"~")

@@ -27,7 +27,9 @@ impl NodeEngine {
     }
 
     pub(super) async fn update(&self, id: ContainerId, change: ContainerUpdate) -> Result<Vec<String>, EngineError> {
-        if let Some(owner) = self.inspect(id)?.config.task.filter(|_| change.restart.is_some()) {
+        if let Some(owner) = self.inspect(id)?.config.task
+            && change.restart.is_some()
+        {
             let text = format!("container {id} belongs to task {}, which is never started again", owner.task);
             return Err(EngineError::Conflict(format!("Cannot update container {id}: {text}")));
         }

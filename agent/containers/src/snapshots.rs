@@ -16,7 +16,8 @@ use super::{NodeEngine, errors};
 impl NodeEngine {
     pub(super) async fn snapshots(&self, call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
         let cancel = Cancel::default();
-        let (runner, progress) = (self.runner.clone(), Arc::clone(&cancel.0));
+        let runner = self.runner.clone();
+        let progress = Arc::clone(&cancel.0);
         let work = skep_io::task::spawn_blocking(move || match call {
             SnapshotCall::Create { volumes, name, capture } => create(&runner, volumes, &name, capture, &progress),
             SnapshotCall::List => Ok(runner.volumes.snapshots()?),

@@ -36,7 +36,8 @@ impl NodeEngine {
             containers: containers.iter().filter(|container| container.image_id == image.id).count() as u64,
             id: image.id,
         });
-        let (images, layers_size) = (images.collect(), Some(Layers::read(self).await?.total()));
+        let images = images.collect();
+        let layers_size = Some(Layers::read(self).await?.total());
         let volumes = skep_backend::Engine::volumes(self).await?;
         let deadline = tokio::time::Instant::now() + COUNTING;
         let counted = volumes.into_iter().map(|volume| {

@@ -63,7 +63,8 @@ impl NodeEngine {
     }
 
     async fn reset_files(&self, call: &FileCall, stays_empty: bool) -> Result<FileAnswer, EngineError> {
-        let (containers, (root, path)) = (self.runner.containers.clone(), self.locate_files(call).await?);
+        let containers = self.runner.containers.clone();
+        let (root, path) = self.locate_files(call).await?;
         let has_sent_files = matches!(call.root, FileRoot::Folder(_));
         let keeps_file = stays_empty || (!has_sent_files && path.is_empty());
         self.change_files(call, move |target| {

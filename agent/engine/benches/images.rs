@@ -45,7 +45,8 @@ async fn run() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let layers: Vec<Vec<u8>> = (0..LAYERS).map(|i| layer(i as u64)).collect();
     let blobs: Vec<Vec<u8>> = layers.iter().map(|layer| gzip(layer)).collect();
-    let (plain, packed): (usize, usize) = (layers.iter().map(Vec::len).sum(), blobs.iter().map(Vec::len).sum());
+    let plain: usize = layers.iter().map(Vec::len).sum();
+    let packed: usize = blobs.iter().map(Vec::len).sum();
     println!("{LAYERS} layers, {} files, {} MB, {} MB compressed", LAYERS * FILES, plain >> 20, packed >> 20);
     let (address, _registry) = registry(dir.path()).await;
     let reference = push(&address, &layers, &blobs).await;

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 /// disappears during the walk, or cannot be read, counts as 0.
 pub fn used(dir: &Path) -> u64 {
     let Ok(device) = fs::symlink_metadata(dir).map(|found| found.dev()) else { return 0 };
-    let (mut dirs, mut seen, mut bytes): (Vec<PathBuf>, HashSet<u64>, u64) = (vec![dir.to_owned()], HashSet::new(), 0);
+    let mut dirs: Vec<PathBuf> = vec![dir.to_owned()];
+    let mut seen: HashSet<u64> = HashSet::new();
+    let mut bytes: u64 = 0;
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(found) = entry.metadata() else { continue };

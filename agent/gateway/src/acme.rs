@@ -51,8 +51,9 @@ struct Answer {
 #[async_trait]
 impl Authority for Acme {
     async fn register(&self, settings: &GatewaySettings) -> Result<Confidential, AuthorityError> {
-        let (http, contact) = (Http::new(settings)?, format!("mailto:{}", settings.acme_email));
-        let contact = Vec::from_iter((!settings.acme_email.is_empty()).then_some(contact.as_str()));
+        let http = Http::new(settings)?;
+        let contact = format!("mailto:{}", settings.acme_email);
+        let contact: Vec<_> = (!settings.acme_email.is_empty()).then_some(contact.as_str()).into_iter().collect();
         let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
         let builder = instant_acme::Account::builder_with_http(Box::new(http.clone()));
         let (_, credentials) =
@@ -71,7 +72,8 @@ impl Authority for Acme {
             return Err(AuthorityError::Dns(explain_missing_dns(host)));
         }
         let (http, own) = open(account).await?;
-        let (names, profile) = ([Identifier::Dns(host.to_owned())], &*account.settings.acme_profile);
+        let names = [Identifier::Dns(host.to_owned())];
+        let profile = &*account.settings.acme_profile;
         // An authority without profiles would ignore it.
         if !profile.is_empty() && !own.profiles().any(|known| known.name == profile) {
             return Err(refused(format!("it has no profile {profile}")));
@@ -90,8 +92,11 @@ impl Authority for Acme {
             Some(order) => order,
             None => own.new_order(&new()).await.map_err(|error| http.explain(error))?,
         };
-        let (mut digest, mut dns_value) = (None, String::new());
-        if let Some(authorization) = order.authorizations().next().await.filter(|_| by_dns || record.by_alpn) {
+        let mut digest = None;
+        let mut dns_value = String::new();
+        if let Some(authorization) = order.authorizations().next().await
+            && (by_dns || record.by_alpn)
+        {
             let mut authorization = authorization.map_err(|error| http.explain(error))?;
             let kind = if by_dns { ChallengeType::Dns01 } else { ChallengeType::TlsAlpn01 };
             match authorization.challenge(kind).map(|challenge| challenge.key_authorization()) {
@@ -121,13 +126,16 @@ impl Authority for Acme {
         let explain = |error| http.explain(error);
         let mut order = own.order(pending.url.clone()).await.map_err(explain)?;
         let by_dns = (!pending.dns_value.is_empty()).then(|| dns::Challenge::new(account, host, &pending.dns_value));
-        let (by_dns, status) = (by_dns.transpose()?, order.state().status);
+        let by_dns = by_dns.transpose()?;
+        let status = order.state().status;
         let kind = match &by_dns {
             Some(_) => ChallengeType::Dns01,
             None if pending.digest.is_some() => ChallengeType::TlsAlpn01,
             None => ChallengeType::Http01,
         };
-        if let Some(challenge) = by_dns.as_ref().filter(|_| status == OrderStatus::Pending) {
+        if let Some(challenge) = by_dns.as_ref()
+            && status == OrderStatus::Pending
+        {
             challenge.publish().await?;
         }
         let is_open = matches!(status, OrderStatus::Pending | OrderStatus::Invalid);
@@ -154,7 +162,8 @@ impl Authority for Acme {
         let at = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0) * 1000);
         match own.renewal_info(&certificate).await {
             Ok((info, valid_for)) => {
-                let (start, end) = (info.suggested_window.start, info.suggested_window.end);
+                let start = info.suggested_window.start;
+                let end = info.suggested_window.end;
                 Ok(Some(Window { start: at(start.unix_timestamp()), end: at(end.unix_timestamp()), valid_for }))
             }
             Err(Error::Unsupported(_)) => Ok(None),
@@ -163,7 +172,8 @@ impl Authority for Acme {
     }
 
     async fn revoke(&self, account: &Account<'_>, chain: &str) -> Result<(), AuthorityError> {
-        let ((http, own), chain) = (open(account).await?, skep_identity::pem::certificates(chain).map_err(refused)?);
+        let (http, own) = open(account).await?;
+        let chain = skep_identity::pem::certificates(chain).map_err(refused)?;
         let Some(certificate) = chain.first() else { return Ok(()) };
         let revoke = async |reason| own.revoke(&RevocationRequest { certificate, reason: Some(reason) }).await;
         // An authority may accept the first reason only in a request that the leaked key has signed.
@@ -182,7 +192,7 @@ impl Authority for Acme {
     async fn look_up(&self, host: &str) -> Vec<IpAddr> {
         let found = tokio::time::timeout(Duration::from_secs(5), tokio::net::lookup_host((host, 0))).await;
         let addresses = found.into_iter().flatten().flatten().map(|address| address.ip());
-        std::collections::BTreeSet::from_iter(addresses).into_iter().take(16).collect()
+        addresses.into_iter().collect::<std::collections::BTreeSet<_>>().into_iter().take(16).collect()
     }
 }
 
@@ -341,7 +351,8 @@ mod tests {
     fn only_a_refusal_of_the_request_itself_is_final() {
         let judge = |status: u16, kind: &str, seconds: Option<u64>| {
             let http = Http::new(&GatewaySettings::default()).unwrap();
-            let (status, retry_after) = (StatusCode::from_u16(status).unwrap(), seconds.map(Duration::from_secs));
+            let status = StatusCode::from_u16(status).unwrap();
+            let retry_after = seconds.map(Duration::from_secs);
             *http.last.lock() = Some(Answer { status, retry_after });
             let problem = serde_json::json!({"type": format!("urn:ietf:params:acme:error:{kind}")});
             let error = if kind.is_empty() {

@@ -71,7 +71,7 @@ pub async fn serve(socket: UnixListener) -> io::Result<()> {
 
 /// Exchanges the first message, with the listeners. Returns the other side's number and listeners.
 pub async fn greet(stream: UnixStream, number: u32, listeners: &[OwnedFd]) -> io::Result<(Link, u32, Vec<OwnedFd>)> {
-    let own = Vec::from_iter(listeners.iter().map(AsFd::as_fd));
+    let own: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
     stream.async_io(Interest::WRITABLE, || fds::send(&stream, &number.to_be_bytes(), &own)).await?;
     let mut bytes = [0; 4];
     let (length, received) = stream.async_io(Interest::READABLE, || fds::receive(&stream, &mut bytes)).await?;

@@ -64,7 +64,8 @@ async fn measure() {
         let server = netd.client().process_id().await.unwrap();
         for name in NAMES {
             for in_flight in [1, 16, 64] {
-                let (to, time) = (SocketAddr::from((SERVER, 53)), Duration::from_secs(seconds.into()));
+                let to = SocketAddr::from((SERVER, 53));
+                let time = Duration::from_secs(seconds.into());
                 let before = cpu(server);
                 let run = within(&sandbox.netns, move || load(to, name, in_flight, time)).join().unwrap();
                 println!("{run}, {:.1?} of the server's processor each", (cpu(server) - before) / run.answers);
@@ -78,7 +79,8 @@ async fn measure() {
 async fn cluster(w: &mut World, services: u32) -> Sandbox {
     let network = w.network(7);
     let subnet = &mut w.view.networks.get_mut(&network).unwrap().subnets[0];
-    (subnet.subnet, subnet.gateway) = ("10.7.0.0/16".parse().unwrap(), "10.7.0.1".parse().unwrap());
+    subnet.subnet = "10.7.0.0/16".parse().unwrap();
+    subnet.gateway = "10.7.0.1".parse().unwrap();
     let text = |address: u32| format!("{}/16", Ipv4Addr::from(0x0a07_0000 + address));
     for number in 1..=services {
         let service = w.service(number.into(), network, &text(0x100 + number), &[]);
@@ -146,7 +148,10 @@ fn load(to: SocketAddr, name: &str, in_flight: usize, time: Duration) -> Run {
         socket.send(&question).unwrap();
         clients.push((socket, Instant::now()));
     }
-    let (began, mut taken, mut unanswered, mut buffer) = (Instant::now(), Vec::new(), 0, [0; 4096]);
+    let began = Instant::now();
+    let mut taken = Vec::new();
+    let mut unanswered = 0;
+    let mut buffer = [0; 4096];
     while began.elapsed() < time {
         let mut ready: Vec<PollFd<'_>> = clients.iter().map(|(s, _)| PollFd::new(s, PollFlags::IN)).collect();
         poll(&mut ready, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).unwrap();
@@ -169,7 +174,8 @@ fn load(to: SocketAddr, name: &str, in_flight: usize, time: Duration) -> Run {
     taken.sort_unstable();
     let answers = u32::try_from(taken.len()).unwrap();
     let at = |share: usize| taken.get(taken.len() * share / 100).copied().unwrap_or_default();
-    let (name, rate) = (name.to_owned(), f64::from(answers) / seconds);
+    let name = name.to_owned();
+    let rate = f64::from(answers) / seconds;
     Run { name, in_flight, rate, answers, unanswered, p50: at(50), p99: at(99) }
 }
 

@@ -54,7 +54,9 @@ async fn main() {
 }
 
 async fn mesh(encrypted: bool) {
-    let (rounds, seconds, requests) = (number("ROUNDS", 5), number("SECONDS", 3), number("REQUESTS", 300));
+    let rounds = number("ROUNDS", 5);
+    let seconds = number("SECONDS", 3);
+    let requests = number("REQUESTS", 300);
     let mut w = World::new(2);
     w.mesh(encrypted);
     let network = w.network(1);
@@ -84,7 +86,8 @@ async fn mesh(encrypted: bool) {
         let nodes = w.nodes.iter().map(|node| node.netns.file_name().unwrap().to_str().unwrap());
         wire::limit(&hub, nodes.chain(bare.names()), mbit);
     }
-    let (own, other) = (w.nodes[0].address, w.nodes[1].address);
+    let own = w.nodes[0].address;
+    let other = w.nodes[1].address;
     for streams in [1, 4] {
         let ways = [(&task.netns, own), (&task.netns, other), (&bare.task, bare.own), (&bare.task, bare.other)];
         let mut rates = [const { Vec::new() }; 4];

@@ -16,9 +16,11 @@ use world::World;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    let (rounds, seconds) = (number("ROUNDS", 5), number("SECONDS", 3));
+    let rounds = number("ROUNDS", 5);
+    let seconds = number("SECONDS", 3);
     let mut w = World::new(2);
-    let (sealed, open) = (w.network(1), w.plain_network(2));
+    let sealed = w.network(1);
+    let open = w.plain_network(2);
     w.apply().await;
     let a = w.task(1, 0, None, sealed, "10.0.1.10/24").await;
     let b = w.task(2, 1, None, sealed, "10.0.1.20/24").await;
@@ -31,7 +33,9 @@ async fn main() {
     }
     println!("load {}", load());
     for streams in [1, 4] {
-        let (mut plain, mut encrypted, mut cores) = (Vec::new(), Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut encrypted = Vec::new();
+        let mut cores = Vec::new();
         for _ in 0..rounds {
             plain.push(measure(&c.netns, &d.netns, "10.0.2.20", streams, seconds));
             let before = device_cpu();
@@ -40,7 +44,8 @@ async fn main() {
             encrypted.push(rate);
         }
         println!("{streams} streams, Gbit/s in order: plain {plain:.2?}, encrypted {encrypted:.2?}");
-        let (plain, encrypted) = (median(&mut plain), median(&mut encrypted));
+        let plain = median(&mut plain);
+        let encrypted = median(&mut encrypted);
         println!(
             "{streams} streams, medians: plain {plain:.2}, encrypted {encrypted:.2}, ratio {:.2}; both ends of the \
              tunnel take {:.2} processors for each Gbit/s",

@@ -102,7 +102,8 @@ async fn cluster(nodes: u16, services: u32, each: u32, published: bool) -> (Worl
     }
     let network = w.network(7);
     let subnet = &mut w.view.networks.get_mut(&network).unwrap().subnets[0];
-    (subnet.subnet, subnet.gateway) = ("10.7.0.0/16".parse().unwrap(), "10.7.0.1".parse().unwrap());
+    subnet.subnet = "10.7.0.0/16".parse().unwrap();
+    subnet.gateway = "10.7.0.1".parse().unwrap();
     for number in 1..=services {
         let port = published.then_some((Protocol::Tcp, 20_000 + u16::try_from(number).unwrap(), 80));
         let service = w.service(u128::from(number), network, &text(0x100 + number), port.as_slice());
@@ -133,11 +134,13 @@ fn move_one(w: &mut World, network: NetworkId, each: u32, next: &mut u32, round:
 /// Moves tasks one after the other, and applies each view on the node. Returns the median duration and the CPU time per
 /// view.
 async fn move_tasks(w: &mut World, network: NetworkId, each: u32, next: &mut u32) -> (Duration, Duration) {
-    let (mut times, mut spent) = (Vec::new(), Duration::ZERO);
+    let mut times = Vec::new();
+    let mut spent = Duration::ZERO;
     for round in 0..rounds() {
         move_one(w, network, each, next, round);
         let view = Arc::new(w.view.clone());
-        let (began, before) = (Instant::now(), cpu());
+        let began = Instant::now();
+        let before = cpu();
         w.nodes[0].network.apply(view).await.unwrap();
         times.push(began.elapsed());
         spent += cpu() - before;
@@ -168,10 +171,12 @@ async fn move_names(services: u32, each: u32) {
     let began = Instant::now();
     let mut index = ZoneIndex::of(sources(&w.view));
     let planned = began.elapsed();
-    let (zones, began) = (index.zones().clone(), Instant::now());
+    let zones = index.zones().clone();
+    let began = Instant::now();
     client.put_zones(zones).await.unwrap();
     println!("all names: computed in {planned:.2?}, sent in {:.2?}", began.elapsed());
-    let (mut planned, mut sent) = (Vec::new(), Vec::new());
+    let mut planned = Vec::new();
+    let mut sent = Vec::new();
     for round in 0..rounds() {
         move_one(&mut w, network, each, &mut next, round);
         let now = sources(&w.view);
@@ -189,9 +194,11 @@ async fn move_names(services: u32, each: u32) {
 
 async fn moves(services: u32, each: u32, published: bool) {
     let (mut w, network) = cluster(NODES, services, each, published).await;
-    let (mut next, mut all) = (services * each + 1, Vec::new());
+    let mut next = services * each + 1;
+    let mut all = Vec::new();
     for here in HERE {
-        let (began, mut made) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut made = 0;
         for number in 1..=here {
             let id = TaskId(u128::from(number));
             if w.view.endpoints[&id].node == w.nodes[0].id {
@@ -208,7 +215,8 @@ async fn moves(services: u32, each: u32, published: bool) {
         all.push((took, spent));
     }
     let more = HERE[1] - HERE[0];
-    let (took, spent) = (all[1].0.saturating_sub(all[0].0) / more, all[1].1.saturating_sub(all[0].1) / more);
+    let took = all[1].0.saturating_sub(all[0].0) / more;
+    let spent = all[1].1.saturating_sub(all[0].1) / more;
     println!("each further namespace: {took:.2?}, processor {spent:.2?}");
 }
 
@@ -217,7 +225,8 @@ async fn alone(counts: &[u32]) -> (World, skep_network::Sandbox) {
     let mut w = World::new(1);
     let network = w.network(7);
     let subnet = &mut w.view.networks.get_mut(&network).unwrap().subnets[0];
-    (subnet.subnet, subnet.gateway) = ("10.7.0.0/16".parse().unwrap(), "10.7.0.1".parse().unwrap());
+    subnet.subnet = "10.7.0.0/16".parse().unwrap();
+    subnet.gateway = "10.7.0.1".parse().unwrap();
     let node = w.nodes[0].id;
     for (service, count) in (1..).zip(counts) {
         let id = w.service(u128::from(service), network, &text(0x100 + service), &[]);
@@ -253,14 +262,17 @@ async fn apart() {
     let mut w = World::new(1);
     let network = w.network(7);
     let subnet = &mut w.view.networks.get_mut(&network).unwrap().subnets[0];
-    (subnet.subnet, subnet.gateway) = ("10.7.0.0/16".parse().unwrap(), "10.7.0.1".parse().unwrap());
+    subnet.subnet = "10.7.0.0/16".parse().unwrap();
+    subnet.gateway = "10.7.0.1".parse().unwrap();
     for service in 1..=3 {
         w.service(u128::from(service), network, &text(0x100 + service), &[]);
     }
     w.apply().await;
     let client = w.task(0x9000, 0, None, network, "10.7.250.1/16").await;
-    let (began, [.., most]) = (Instant::now(), BEHIND);
-    let (mut direct, stop) = (Vec::new(), Arc::new(AtomicBool::default()));
+    let began = Instant::now();
+    let [.., most] = BEHIND;
+    let mut direct = Vec::new();
+    let stop = Arc::new(AtomicBool::default());
     for number in 1..=most {
         let address = task_address(number);
         let made = w.task(u128::from(number), 0, Some(ServiceId(3)), network, &text(address)).await;
@@ -271,8 +283,8 @@ async fn apart() {
     for (service, count) in (1..).zip(&BEHIND[..2]) {
         for number in 1..=*count {
             let mut same = w.view.endpoints[&TaskId(u128::from(number))].clone();
-            (same.task, same.service) =
-                (TaskId(u128::from(service * 0x1_0000 + number)), Some(ServiceId(service.into())));
+            same.task = TaskId(u128::from(service * 0x1_0000 + number));
+            same.service = Some(ServiceId(service.into()));
             w.view.endpoints.insert(same.task, same);
         }
     }
@@ -290,7 +302,8 @@ async fn apart() {
 
 /// Accepts connections until the first one after `stop` was set.
 fn serve_until(netns: &Path, stop: &Arc<AtomicBool>) {
-    let (listener, stop) = (within(netns, || TcpListener::bind("0.0.0.0:80").unwrap()).join().unwrap(), stop.clone());
+    let listener = within(netns, || TcpListener::bind("0.0.0.0:80").unwrap()).join().unwrap();
+    let stop = stop.clone();
     std::thread::spawn(move || listener.incoming().take_while(|_| !stop.load(Ordering::Relaxed)).for_each(drop));
 }
 
@@ -325,7 +338,8 @@ fn compare(netns: &Path, direct: &[SocketAddr]) {
     }
     for ((name, _), mut times) in ways.into_iter().zip(times) {
         times.sort_unstable();
-        let (least, most) = (times[times.len() / 10], times[times.len() * 9 / 10]);
+        let least = times[times.len() / 10];
+        let most = times[times.len() * 9 / 10];
         println!("connect, {name}: median {:.1?}, 10 to 90 % of the turns {least:.1?} to {most:.1?}", median(times));
     }
 }

@@ -436,30 +436,31 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn no_two_nodes_share_an_address(a in 0u16..4064, b in 0u16..4064) {
-            prop_assume!(a != b);
-            let infra: IpNet = INFRA.parse().unwrap();
-            let (x, y) = (node_addresses(infra, a).unwrap(), node_addresses(infra, b).unwrap());
-            prop_assert!(x.mesh != y.mesh);
-            prop_assert!(!x.tasks.contains(&y.tasks));
-            prop_assert!(!x.tasks.contains(&y.mesh));
-            prop_assert!(infra.contains(&IpNet::V4(x.tasks)));
-            prop_assert!(x.mesh != mesh_next_hop(infra).unwrap());
-            prop_assert!(x.wireguard != y.wireguard);
-            let tunnels = wireguard_range(infra).unwrap();
-            prop_assert!(tunnels.contains(&x.wireguard) && infra.contains(&IpNet::V4(tunnels)));
-            prop_assert!(!tunnels.contains(&x.mesh) && !tunnels.contains(&x.tasks.network()));
-            prop_assert!(!tunnels.contains(&x.tasks.broadcast()) && !mesh_range(infra).unwrap().contains(&x.wireguard));
-        }
+            #[test]
+            fn no_two_nodes_share_an_address(a in 0u16..4064, b in 0u16..4064) {
+                prop_assume!(a != b);
+                let infra: IpNet = INFRA.parse().unwrap();
+                let x = node_addresses(infra, a).unwrap();
+    let y = node_addresses(infra, b).unwrap();
+                prop_assert!(x.mesh != y.mesh);
+                prop_assert!(!x.tasks.contains(&y.tasks));
+                prop_assert!(!x.tasks.contains(&y.mesh));
+                prop_assert!(infra.contains(&IpNet::V4(x.tasks)));
+                prop_assert!(x.mesh != mesh_next_hop(infra).unwrap());
+                prop_assert!(x.wireguard != y.wireguard);
+                let tunnels = wireguard_range(infra).unwrap();
+                prop_assert!(tunnels.contains(&x.wireguard) && infra.contains(&IpNet::V4(tunnels)));
+                prop_assert!(!tunnels.contains(&x.mesh) && !tunnels.contains(&x.tasks.network()));
+                prop_assert!(!tunnels.contains(&x.tasks.broadcast()) && !mesh_range(infra).unwrap().contains(&x.wireguard));
+            }
 
-        #[test]
-        fn link_names_fit(slot: u16, number in 0usize..10, vni in 0u32..0x0100_0000) {
-            let names = LinkNames::new("abcdef");
-            for name in [names.mesh(), names.bridge(slot.into()), names.task_link(slot.into()),
-                names.bridge_port(slot.into(), number), names.temporary_vxlan(vni), names.wireguard()] {
-                prop_assert!(name.len() <= 15, "{}", name);
+            #[test]
+            fn link_names_fit(slot: u16, number in 0usize..10, vni in 0u32..0x0100_0000) {
+                let names = LinkNames::new("abcdef");
+                for name in [names.mesh(), names.bridge(slot.into()), names.task_link(slot.into()),
+                    names.bridge_port(slot.into(), number), names.temporary_vxlan(vni), names.wireguard()] {
+                    prop_assert!(name.len() <= 15, "{}", name);
+                }
             }
         }
-    }
 }

@@ -41,7 +41,8 @@ pub fn announce(link: u32, address: IpAddr) -> io::Result<()> {
 
 /// Removes the address, unless it is one of the host's own.
 pub fn release(address: IpAddr) -> io::Result<()> {
-    let (mut rtnl, mut requests) = (open()?, Requests::new());
+    let mut rtnl = open()?;
+    let mut requests = Requests::new();
     for (link, _) in rtnl.floating_addresses()?.into_iter().filter(|(_, held)| held.addr() == address) {
         requests.remove_floating(link, address);
     }

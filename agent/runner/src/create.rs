@@ -27,7 +27,8 @@ impl Runner {
             config.isolation.host_cgroups = asked;
         }
         let (config, warnings) = self.containers.check_limits(config).await?;
-        let (id, auto_remove) = (config.id, config.auto_remove);
+        let id = config.id;
+        let auto_remove = config.auto_remove;
         // An existing volume must not be removed before the container that uses it is recorded.
         let used = volume_names(id, &config.spec, &image.config)?;
         let _volumes = self.share_volumes(used.clone()).await;

@@ -31,7 +31,8 @@ impl ContainerDefaults {
             isolation.no_new_privileges = true;
         }
         if self.init && spec.init.is_none() {
-            (spec.init, isolation.init_by_default) = (Some(true), true);
+            spec.init = Some(true);
+            isolation.init_by_default = true;
         }
         isolation.host_cgroups = isolation.host_cgroups.or(self.host_cgroups);
         if isolation.shm_size == 0 {
@@ -58,7 +59,8 @@ mod tests {
             runtime: "crun".into(),
             host_cgroups: Some(false),
         };
-        let (mut spec, mut isolation) = (ContainerSpec::default(), Isolation::default());
+        let mut spec = ContainerSpec::default();
+        let mut isolation = Isolation::default();
         defaults.apply(&mut spec, &mut isolation);
         assert_eq!((spec.ulimits.len(), spec.init, isolation.shm_size), (2, Some(true), 1 << 20));
         assert!(isolation.no_new_privileges && isolation.runtime == "crun");

@@ -34,7 +34,8 @@ pub fn with_gateway(extra: &[String], gateways: &[IpAddr]) -> Vec<String> {
 
 /// The container's names in `/etc/hosts`: with a domain, the complete one and the short one.
 pub fn own_names(container: &Container) -> String {
-    let (hostname, domain) = (&container.process.hostname, &container.config.isolation.domainname);
+    let hostname = &container.process.hostname;
+    let domain = &container.config.isolation.domainname;
     names(hostname, domain)
 }
 

@@ -42,8 +42,10 @@ impl Linked {
         let mut all: Vec<String> =
             ports.first().map(|first| format!("{prefix}_PORT={}", url(*first))).into_iter().collect();
         for range in ranges(&ports) {
-            let (first, last) = (range[0], range[range.len() - 1]);
-            let (key, protocol) = (key(first), word(first.0));
+            let first = range[0];
+            let last = range[range.len() - 1];
+            let key = key(first);
+            let protocol = word(first.0);
             all.extend([
                 format!("{key}_START={}", url(first)),
                 format!("{key}_ADDR={address}"),

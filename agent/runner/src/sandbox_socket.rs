@@ -16,7 +16,8 @@ pub fn open(is_v4: bool) -> io::Result<TcpSocket> {
 /// A socket belongs to the network namespace of the thread that creates it. This thread is made for one socket, so that
 /// it need not return to the node's namespace.
 pub async fn open_in(netns: &Path, is_v4: bool) -> io::Result<TcpSocket> {
-    let (netns, (sender, receiver)) = (netns.to_owned(), tokio::sync::oneshot::channel());
+    let netns = netns.to_owned();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name("socket".into()).spawn(move || {
         let made = File::open(&netns).and_then(|file| {
             move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?;

@@ -79,7 +79,8 @@ impl Runner {
     }
 
     async fn etc(&self, container: &Container, start: &Start) -> Result<EtcContents, RunError> {
-        let (spec, hostname) = (&container.config.spec, &container.process.hostname);
+        let spec = &container.config.spec;
+        let hostname = &container.process.hostname;
         let mut extra = etc::with_gateway(&spec.hosts, &start.gateways);
         extra.extend(start.linked.iter().flat_map(Linked::hosts));
         let extra = &extra;

@@ -26,7 +26,8 @@ impl Runner {
     /// The change continues.
     pub async fn require_lease(&self, volume: &str, is_required: bool) -> Result<(), RunError> {
         let lock = self.lease_locks.lock(volume.to_owned()).await;
-        let (runner, volume) = (self.clone(), volume.to_owned());
+        let runner = self.clone();
+        let volume = volume.to_owned();
         let change = skep_io::task::spawn(async move {
             let _lock = lock;
             if is_required { runner.begin_lease(&volume).await } else { runner.end_lease(&volume).await }
@@ -44,7 +45,8 @@ impl Runner {
         if !self.requires_lease(volume) {
             return;
         }
-        let (containers, volume) = (self.containers.clone(), volume.to_owned());
+        let containers = self.containers.clone();
+        let volume = volume.to_owned();
         let sending = skep_io::task::spawn(async move {
             if let Err(error) = containers.send_leases(&volume).await {
                 tracing::warn!(%volume, error = %chain(&error), "cannot renew the lease of a container");

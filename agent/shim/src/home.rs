@@ -24,7 +24,8 @@ fn find(passwd: impl BufRead, uid: u32) -> Option<String> {
     let home = passwd.split(b'\n').map_while(Result::ok).find_map(|line| {
         let line = String::from_utf8_lossy(&line);
         let mut fields = line.trim().split(':');
-        let (number, home) = (fields.nth(2)?, fields.nth(2)?);
+        let number = fields.nth(2)?;
+        let home = fields.nth(2)?;
         (!line.starts_with('#') && number.parse() == Ok(uid)).then(|| home.to_owned())
     });
     home.filter(|home| !home.is_empty() && !home.contains('\0'))

@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn options_are_read_as_by_getopt_and_end_at_the_command() {
-        let words = |line: &str| Vec::from_iter(line.split_whitespace().map(OsString::from));
+        let words = |line: &str| line.split_whitespace().map(OsString::from).collect::<Vec<_>>();
         let expected = Options {
             is_subreaper: true,
             signals_group: true,

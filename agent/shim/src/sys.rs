@@ -58,7 +58,8 @@ pub fn change_mount(
 
 fn set_mount_attributes(mount: &OwnedFd, change: libc::mount_attr, with_submounts: bool) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | if with_submounts { libc::AT_RECURSIVE } else { 0 };
-    let (fd, size) = (mount.as_raw_fd(), size_of_val(&change));
+    let fd = mount.as_raw_fd();
+    let size = size_of_val(&change);
     // SAFETY: the path and the struct outlive the call, which only reads them; the size is that of the struct.
     let rc = unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const change, size) };
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -162,7 +163,8 @@ pub fn boot_timer() -> io::Result<OwnedFd> {
 /// Makes a timer readable from a reading of its clock on; `None` for never.
 pub fn set_timer(timer: &OwnedFd, at: Option<Duration>) -> io::Result<()> {
     let value = libc::itimerspec { it_interval: timespec(Duration::ZERO), it_value: timespec(at.unwrap_or_default()) };
-    let (fd, old) = (timer.as_raw_fd(), std::ptr::null_mut());
+    let fd = timer.as_raw_fd();
+    let old = std::ptr::null_mut();
     // SAFETY: the struct is initialised and only read; no old value is requested.
     let rc = unsafe { libc::timerfd_settime(fd, libc::TFD_TIMER_ABSTIME, &raw const value, old) };
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -225,7 +227,8 @@ pub fn execve(path: &CString, args: &[CString], env: &[CString]) -> Result<!, io
     let pointers = |list: &[CString]| -> Vec<*const libc::c_char> {
         list.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
     };
-    let (args, env) = (pointers(args), pointers(env));
+    let args = pointers(args);
+    let env = pointers(env);
     // SAFETY: both lists end with a null pointer and point to strings that outlive the call.
     unsafe { libc::execve(path.as_ptr(), args.as_ptr(), env.as_ptr()) };
     Err(io::Error::last_os_error())
@@ -363,7 +366,8 @@ pub fn attach_device_program(cgroup: &impl AsRawFd, program: &OwnedFd) -> io::Re
     const DEVICE: u32 = 6;
     const ALLOW_MULTI: u32 = 2;
     let number = |fd: c_int| u32::try_from(fd).expect("an open descriptor is not negative");
-    let (target, program) = (number(cgroup.as_raw_fd()), number(program.as_raw_fd()));
+    let target = number(cgroup.as_raw_fd());
+    let program = number(program.as_raw_fd());
     let attach = BpfAttach { target, program, attach_type: DEVICE, flags: ALLOW_MULTI };
     // SAFETY: the struct is a prefix of union bpf_attr with the given size; both descriptors are open.
     let rc = unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, &raw const attach, size_of::<BpfAttach>()) };

@@ -71,7 +71,8 @@ impl FakeNode {
     }
 
     fn containers(&self, unit: &TaskUnit) -> Containers {
-        let (inner, id) = (self.inner(), unit.task.id);
+        let inner = self.inner();
+        let id = unit.task.id;
         let restarts = inner.started.get(&id).map_or(0, |starts| starts - 1);
         let containers = vec![PodContainerStatus { restarts, ..PodContainerStatus::default() }];
         let has_status = unit.spec.task.restarts_in_place || PodDetails::of_task(&unit.spec.task).is_some();

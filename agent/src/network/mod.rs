@@ -60,12 +60,14 @@ pub(crate) async fn run(
     let mut revisions = desired.revisions();
     let mut backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE);
     let mut applied: Option<Arc<NetworkView>> = None;
-    let (mut last, mut peers_due) = (Instant::now(), Instant::now());
+    let mut last = Instant::now();
+    let mut peers_due = Instant::now();
     loop {
         // Read before the view, which then is of this revision or a later one.
         let revision = *revisions.borrow_and_update();
         let sent = desired.view();
-        let (view, began) = (withdrawals.borrow_and_update().apply_to(&sent), Instant::now());
+        let view = withdrawals.borrow_and_update().apply_to(&sent);
+        let began = Instant::now();
         let next = if applied.as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &view)) {
             desired.applied_to_network(revision, &view);
             SWEEP

@@ -67,7 +67,8 @@ fn view_of_task(serving: bool) -> EndpointView {
 }
 
 fn peer(index: u16) -> AssignmentChange {
-    let (node, data_path) = (NodeId(index.into()), vec![address(1).ip()]);
+    let node = NodeId(index.into());
+    let data_path = vec![address(1).ip()];
     AssignmentChange::PutPeer(Peer {
         node,
         index,

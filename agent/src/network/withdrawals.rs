@@ -56,9 +56,9 @@ impl Withdrawals {
             // The probes may be wrong, so a service keeps its last tasks.
             let (lost, others): (Vec<_>, Vec<_>) =
                 result.endpoints.values().partition(|one| self.hosts.contains(&one.node));
-            let served = BTreeSet::from_iter(others.iter().filter(|one| one.serving).filter_map(|one| one.service));
+            let served: BTreeSet<_> = others.iter().filter(|one| one.serving).filter_map(|one| one.service).collect();
             let spare = lost.iter().filter(|one| one.service.is_some_and(|service| served.contains(&service)));
-            for task in Vec::from_iter(spare.map(|one| one.task)) {
+            for task in spare.map(|one| one.task).into_iter().collect::<Vec<_>>() {
                 withdraw(&mut result, task, Fault::Dead);
             }
         }
@@ -84,15 +84,18 @@ pub async fn watch_hosts(
     mut session: watch::Receiver<SessionStatus>,
     withdrawals: watch::Sender<Withdrawals>,
 ) {
-    let (mut dead, mut pause) = (BTreeSet::new(), PAUSE);
+    let mut dead = BTreeSet::new();
+    let mut pause = PAUSE;
     loop {
         if dead.is_empty() {
             _ = session.wait_for(|status| status.manager.is_none()).await;
         }
         tokio::time::sleep(pause).await;
-        let (view, is_alone) = (desired.view(), session.borrow().manager.is_none());
+        let view = desired.view();
+        let is_alone = session.borrow().manager.is_none();
         let serving = view.endpoints.values().filter(|one| one.serving && one.service.is_some()).map(|one| one.node);
-        let hosts = BTreeSet::from_iter(serving.filter(|node| *node != own && (is_alone || dead.contains(node))));
+        let hosts: BTreeSet<_> =
+            serving.filter(|node| *node != own && (is_alone || dead.contains(node))).into_iter().collect();
         pause = PAUSE + PAUSE_PER_HOST * hosts.len() as u32;
         let found = if hosts.is_empty() { hosts } else { network.dead_hosts(hosts).await };
         for node in found.difference(&dead) {

@@ -225,7 +225,8 @@ impl Session {
 
     async fn open(&mut self, connection: Connection) -> Result<(Link, Welcome), Ended> {
         let description = self.deps.description.borrow_and_update().clone();
-        let (last_index, positions) = (self.deps.desired.resume_index(), self.deps.desired.positions());
+        let last_index = self.deps.desired.resume_index();
+        let positions = self.deps.desired.positions();
         let hello = Hello { description, last_index, instance: self.deps.instance, positions };
         let mut link = connection(hello).await?;
         match link.from_manager.next().await {
@@ -262,7 +263,8 @@ impl Session {
         let Link { to_manager, from_manager } = link;
         let mut from_manager = from_manager.ready_chunks(BATCH);
         let mut in_network = self.deps.desired.in_network();
-        let (mut in_gateway, mut usage) = (self.deps.desired.in_gateway(), self.deps.desired.usage());
+        let mut in_gateway = self.deps.desired.in_gateway();
+        let mut usage = self.deps.desired.usage();
         let mut sets = PendingSets::default();
         loop {
             let (revision, busy) = in_gateway.borrow_and_update().clone();
@@ -366,7 +368,8 @@ impl Session {
             warn!(manager = %open.manager, limit = MAX_STREAMS, "a stream is refused: too many are open");
             return;
         }
-        let (transport, service) = (Arc::clone(&self.deps.transport), Arc::clone(&self.deps.streams));
+        let transport = Arc::clone(&self.deps.transport);
+        let service = Arc::clone(&self.deps.streams);
         self.streams.spawn(streams::serve(transport, service, open));
     }
 }

@@ -64,7 +64,8 @@ impl Rotation {
     /// it knows may have been demoted, and others promoted.
     pub fn take_candidate(&mut self, nodes: impl Iterator<Item = IpAddr>) -> Option<SocketAddr> {
         let known = self.addresses();
-        let (port, round) = (known.first()?.port(), u32::try_from(known.len()).ok()?);
+        let port = known.first()?.port();
+        let round = u32::try_from(known.len()).ok()?;
         let rounds = self.failures / round;
         if rounds < ROUNDS_UNTIL_SEARCH || std::mem::replace(&mut self.searched, rounds) == rounds {
             return None;
@@ -191,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_node_that_finds_no_manager_for_long_tries_one_other_node_in_each_round() {
-        let (mut rotation, mut tried) = (rotation(), Vec::new());
+        let mut rotation = rotation();
+        let mut tried = Vec::new();
         for failures in 1..=32 {
             fail(&mut rotation);
             let candidate = rotation.take_candidate((1..=6).map(|last| address(last).ip()));

@@ -109,9 +109,11 @@ impl World {
     }
 
     async fn add_peer(&self, id: u8) {
-        let (node, data_path) = (NodeId(id.into()), vec![address(id).ip()]);
+        let node = NodeId(id.into());
+        let data_path = vec![address(id).ip()];
         let peer = Peer { node, index: 1, data_path, wireguard: None, ipv4_only: false, serves_api: false, boot: 0 };
-        let (index, changes) = (self.managers.inner().index, vec![AssignmentChange::PutPeer(peer)]);
+        let index = self.managers.inner().index;
+        let changes = vec![AssignmentChange::PutPeer(peer)];
         let set = Assignments { index, changes, ..Assignments::default() };
         self.agent.as_ref().unwrap().desired().apply(set).await.unwrap();
     }
@@ -186,7 +188,8 @@ async fn a_lost_manager_is_replaced_by_the_next_one_and_tasks_continue() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_manager_delays_the_next_one_only_a_moment() {
     for silent in [address(1), address(2)] {
-        let (world, began) = (world(), Instant::now());
+        let world = world();
+        let began = Instant::now();
         world.managers.change(|inner| inner.delays.insert(silent, Duration::from_secs(3600)));
         world.eventually("session", |w| w.status().manager.is_some()).await;
         assert!(began.elapsed() < 2 * STAGGER);
@@ -195,7 +198,8 @@ async fn a_silent_manager_delays_the_next_one_only_a_moment() {
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_leader_is_reached_although_a_near_follower_answers_first() {
-    let (world, began) = (world(), Instant::now());
+    let world = world();
+    let began = Instant::now();
     world.managers.change(|inner| {
         inner.delays.insert(address(1), Duration::from_secs(2));
         inner.redirects.insert(address(2), Some(address(1)));

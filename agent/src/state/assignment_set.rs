@@ -302,7 +302,8 @@ impl AssignmentSet {
     pub fn suspend(&mut self) -> Option<Vec<Write>> {
         let stays =
             |entry: &AssignedEntry| self.specs.get(&entry.task.spec).is_some_and(|spec| spec.task.restarts_in_place);
-        let others = Vec::from_iter(self.tasks.values().filter(|entry| !stays(entry)).map(|entry| entry.task.id));
+        let others: Vec<_> =
+            self.tasks.values().filter(|entry| !stays(entry)).map(|entry| entry.task.id).into_iter().collect();
         if others.len() == self.tasks.len() {
             return None;
         }

@@ -87,8 +87,8 @@ async fn a_complete_set_keeps_the_endpoints_at_current_positions_and_their_nodes
     let first = Assignments { positions: vec![at(1, 11), at(2, 22)], ..first };
     let resumed = |kept| Assignments { kept: vec![kept], ..set(4, true, vec![peer(3)]) };
     let (mut assigned, restored) = after(vec![first, resumed(at(1, 11))]).await;
-    assert_eq!(Vec::from_iter(assigned.view.endpoints.keys().copied()), [TaskId(1)]);
-    assert_eq!(Vec::from_iter(assigned.view.peers.keys().copied()), [NodeId(1), NodeId(3)]);
+    assert_eq!(assigned.view.endpoints.keys().copied().into_iter().collect::<Vec<_>>(), [TaskId(1)]);
+    assert_eq!(assigned.view.peers.keys().copied().into_iter().collect::<Vec<_>>(), [NodeId(1), NodeId(3)]);
     assert_eq!(assigned.positions, [(ServiceId(1), 11)].into());
     assert_eq!(assigned.view, restored.view);
     for lacking in [at(1, 12), at(2, 22)] {
@@ -138,7 +138,8 @@ proptest! {
                 state.write(assigned.apply(set(index, complete, changes)).unwrap()).await.unwrap();
                 state.write(assigned.forget(TaskId(forgotten))).await.unwrap();
                 state.write(assigned.drop_unused_specs()).await.unwrap();
-                (assigned.volumes, assigned.gateway) = (None, None);
+                assigned.volumes = None;
+assigned.gateway = None;
                 prop_assert_eq!(&assigned, &AssignmentSet::from(&load::load(&database).unwrap()));
             }
             Ok(())
@@ -246,7 +247,8 @@ fn secrets_and_configs_are_in_memory_and_never_written() {
     let id = FileId::Secret(SecretId(3));
     let content = FileContent { data: SecretData("hush".into()), template: false };
     let put_file = AssignmentChange::PutFile(AssignedFile { id, content: Some(content.clone()) });
-    let (mut with, mut without) = (AssignmentSet::default(), AssignmentSet::default());
+    let mut with = AssignmentSet::default();
+    let mut without = AssignmentSet::default();
     let plain = without.apply(set(1, true, vec![put_spec(), put(1)])).unwrap();
     assert_eq!(with.apply(set(1, true, vec![put_spec(), put(1), put_file])).unwrap(), plain);
     assert_eq!(*with.files, [(id, Some(content))].into());
@@ -284,7 +286,8 @@ fn a_task_waits_for_an_unknown_one_that_still_writes_to_its_volume() {
         tmpfs: None,
     };
     for (mounts, meanwhile) in [(vec![data], Goal::Ready), (Vec::new(), Goal::Running)] {
-        let (mut spec, mut assigned) = (spec(), AssignmentSet::default());
+        let mut spec = spec();
+        let mut assigned = AssignmentSet::default();
         Arc::make_mut(&mut spec).task.containers[0].mounts = mounts;
         for id in [1, 2] {
             assigned.apply(set(id, true, vec![AssignmentChange::PutSpec(Arc::clone(&spec)), put(id.into())])).unwrap();

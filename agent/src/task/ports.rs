@@ -30,7 +30,8 @@ pub(super) async fn probe(
     is_healthy: bool,
     known: Ports,
 ) -> Ports {
-    let (began, before) = (Instant::now(), started_at.map_or(LONGEST_PAUSE * 10, |at| (deps.clock)().since(at)));
+    let began = Instant::now();
+    let before = started_at.map_or(LONGEST_PAUSE * 10, |at| (deps.clock)().since(at));
     loop {
         let Some(awaited) = deps.desired.unit(task).and_then(|unit| unit.task.awaited) else { return Ports::Open };
         let mut closed = None;

@@ -282,7 +282,9 @@ pub(super) fn reason_of_end(situation: &Situation, exit: &Exit) -> Option<Reason
 }
 
 fn failure(exit: &Exit) -> Option<Reason> {
-    let (exit_code, is_out_of_memory, detail) = (exit.code, exit.is_out_of_memory, exit.error.clone());
+    let exit_code = exit.code;
+    let is_out_of_memory = exit.is_out_of_memory;
+    let detail = exit.error.clone();
     if exit.unhealthy {
         return Some(Reason::Unhealthy { is_out_of_memory, detail });
     }

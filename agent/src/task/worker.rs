@@ -253,7 +253,8 @@ impl Worker {
 
     /// The time counts from the state `starting`, which is on disk, or from its first healthy moment.
     async fn probe(&mut self) {
-        let (deps, task) = (Arc::clone(&self.deps), self.unit.task.id);
+        let deps = Arc::clone(&self.deps);
+        let task = self.unit.task.id;
         let is_healthy = matches!(&self.situation.containers, Containers::Running(running) if running.health.is_some());
         let started_at = if is_healthy { (deps.clock)() } else { self.runs.restarted_at.unwrap_or(self.status.at) };
         let started_at = matches!(self.situation.ports, Ports::Awaited(_)).then_some(started_at);
@@ -359,7 +360,8 @@ impl Worker {
             && let Some(fault) = self.runs.last_fault((self.deps.clock)())
         {
             // The verdict on a release that is undone needs the cause, and not the signal of this stop.
-            (exit_code, reason) = (None, Some(fault));
+            exit_code = None;
+            reason = Some(fault);
         }
         debug!(task.id = %self.unit.task.id, state.from = self.status.state.as_str(), state.to = state.as_str(), "the state of the task changes");
         let status = TaskStatus {
@@ -421,7 +423,8 @@ impl Worker {
         }
         if let Some((pod, reason)) = self.run_status() {
             unready = pod.phase != TaskPhase::Ready;
-            (status.pod, status.reason) = (Some(pod), reason);
+            status.pod = Some(pod);
+            status.reason = reason;
         }
         StatusReport {
             task: self.unit.task.id,

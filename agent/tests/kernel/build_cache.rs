@@ -113,11 +113,14 @@ impl ClientFiles for Inputs {
 #[ignore = "needs root"]
 async fn the_cache_changes_no_result() {
     let seed = std::env::var("PROPTEST_RNG_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
-    let (mut random, mut inputs) = (StdRng::seed_from_u64(seed), Inputs::default());
-    let (warm, cold) = (Node::new().await, Node::new().await);
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut inputs = Inputs::default();
+    let warm = Node::new().await;
+    let cold = Node::new().await;
     let base = Engine::save(&warm.engine, &["box".to_owned()], None).await.unwrap();
     Engine::load(&cold.engine, base, None).await.unwrap();
-    let (mut hits, mut made) = (0, 0);
+    let mut hits = 0;
+    let mut made = 0;
     for round in 0..40 {
         inputs.change(&mut random);
         cold.builder.prune_cache(PruneCache { all: true, ..PruneCache::default() }).await.unwrap();

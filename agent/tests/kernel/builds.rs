@@ -108,7 +108,8 @@ impl Node {
         let taken = received.clone();
         let events = BuildEvents::new(move |event| taken.lock().push(event));
         let built = self.builder.build(request, events).await;
-        let (mut steps, mut output) = (BTreeMap::new(), Vec::new());
+        let mut steps = BTreeMap::new();
+        let mut output = Vec::new();
         for event in std::mem::take(&mut *received.lock()) {
             match event {
                 BuildEvent::Step(step) => drop(steps.insert(step.id, step)),

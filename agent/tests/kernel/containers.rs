@@ -190,7 +190,8 @@ async fn after_the_removal_is_reported_ports_and_anonymous_volumes_are_free() {
     let node = Node::new().await;
     for _ in 0..3 {
         let mut wanted = config(&["true"]);
-        (wanted.auto_remove, wanted.ports) = (true, vec![port(Some(8080))]);
+        wanted.auto_remove = true;
+        wanted.ports = vec![port(Some(8080))];
         let id = node.create(wanted).await;
         let removed = node.engine.wait(&id, WaitCondition::Removed).await.unwrap();
         assert!(node.engine.start(&id).await.unwrap());
@@ -204,7 +205,8 @@ async fn after_the_removal_is_reported_ports_and_anonymous_volumes_are_free() {
 async fn a_taken_port_fails_the_start_in_dockers_words_and_leaves_nothing() {
     let node = Node::new().await;
     let publishing = || ContainerConfig { ports: vec![port(Some(8080))], ..config(&["sleep", "1000"]) };
-    let (first, second) = (node.create(publishing()).await, publishing());
+    let first = node.create(publishing()).await;
+    let second = publishing();
     node.engine.start(&first).await.unwrap();
     let name = second.name.clone();
     node.create(ContainerConfig { auto_remove: true, ..second }).await;
@@ -225,7 +227,8 @@ async fn a_taken_port_fails_the_start_in_dockers_words_and_leaves_nothing() {
 async fn the_sandbox_of_a_container_that_ends_by_itself_is_deleted() {
     let node = Node::new().await;
     let stop = CancellationToken::new();
-    let (engine, stopped) = (node.engine.clone(), stop.clone());
+    let engine = node.engine.clone();
+    let stopped = stop.clone();
     let running = tokio::spawn(async move { engine.run(stopped).await });
     let id = node.create(config(&["true"])).await;
     node.engine.start(&id).await.unwrap();
@@ -335,7 +338,8 @@ async fn a_container_with_a_restart_policy_starts_once_its_network_is_available(
     assert_eq!(node.status(&late).await, ContainerStatus::Exited);
     node.engine.stop(&unwanted, None, None).await.unwrap();
     let stop = CancellationToken::new();
-    let (engine, stopped) = (node.engine.clone(), stop.clone());
+    let engine = node.engine.clone();
+    let stopped = stop.clone();
     let running = tokio::spawn(async move { engine.run(stopped).await });
     node.network.down.store(false, Ordering::Relaxed);
     eventually_async("it runs", async || node.status(&late).await == ContainerStatus::Running).await;

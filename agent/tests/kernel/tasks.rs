@@ -233,7 +233,8 @@ async fn failures_are_reported_in_dockers_words() {
 fn on_disk(dir: &Path, needle: &str) -> Vec<PathBuf> {
     use std::os::unix::fs::MetadataExt;
     let device = std::fs::metadata(dir).unwrap().dev();
-    let (mut found, mut open) = (Vec::new(), vec![dir.to_owned()]);
+    let mut found = Vec::new();
+    let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(meta) = entry.path().symlink_metadata() else { continue };

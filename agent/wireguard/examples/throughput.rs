@@ -188,7 +188,8 @@ fn make_devices(names: &[String; 2], settings: &Settings) -> [Device; 2] {
 fn make_vxlan(names: &[String; 2]) {
     for (net, local, port, mtu) in [(61, 60, 4789, UNDERLAY_MTU - 50), (62, 63, 4790, WIREGUARD_MTU - 50)] {
         for (node, name) in [1, 2].into_iter().zip(names) {
-            let (other, mac) = (3 - node, |node| format!("02:00:00:00:{net}:0{node}"));
+            let other = 3 - node;
+            let mac = |node| format!("02:00:00:00:{net}:0{node}");
             run(&format!(
                 "ip -n {name} link add br{net} type bridge && \
                  ip -n {name} link add vx{net} mtu {mtu} type vxlan id {net} dstport {port} local 10.{local}.0.{node} \
@@ -217,7 +218,8 @@ fn throughput(names: &[String; 2], address: IpAddr, streams: usize, seconds: u64
         .map(|_| {
             within(&names[0], move || {
                 let mut stream = TcpStream::connect(target).unwrap();
-                let (buffer, started) = (vec![0; 128 << 10], Instant::now());
+                let buffer = vec![0; 128 << 10];
+                let started = Instant::now();
                 while started.elapsed() < Duration::from_secs(seconds) {
                     stream.write_all(&buffer).unwrap();
                 }
@@ -228,7 +230,8 @@ fn throughput(names: &[String; 2], address: IpAddr, streams: usize, seconds: u64
         .map(|_| {
             let (mut stream, _) = listener.accept().unwrap();
             thread::spawn(move || {
-                let (mut buffer, mut total) = (vec![0; 128 << 10], 0);
+                let mut buffer = vec![0; 128 << 10];
+                let mut total = 0;
                 while let Ok(len @ 1..) = stream.read(&mut buffer) {
                     total += len as u64;
                 }
@@ -287,7 +290,8 @@ fn round_trip(names: &[String; 2], address: IpAddr) -> [f64; 2] {
             let mut buffer = [0; 64];
             buffer[..2].copy_from_slice(&number.to_le_bytes());
             socket.send_to(&buffer, target).unwrap();
-            let (_, same) = (socket.recv_from(&mut buffer).ok()?, buffer[..2] == number.to_le_bytes());
+            let _ = socket.recv_from(&mut buffer).ok()?;
+            let same = buffer[..2] == number.to_le_bytes();
             same.then(|| started.elapsed().as_secs_f64() * 1e6)
         };
         (0..1000).filter_map(one).collect::<Vec<_>>()
@@ -310,7 +314,8 @@ fn device_cpu() -> f64 {
         let stat = fs::read_to_string(task.ok()?.path().join("stat")).ok()?;
         let (name, rest) = stat.split_once(')')?;
         let mut fields = rest.split_whitespace().skip(11);
-        let (user, system): (f64, f64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let user: f64 = fields.next()?.parse().ok()?;
+        let system: f64 = fields.next()?.parse().ok()?;
         name.contains("(wg-").then_some(user + system)
     });
     // A tick is 10 ms on all common architectures of Linux.

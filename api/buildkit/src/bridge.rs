@@ -149,7 +149,8 @@ impl LlbBridge for Service {
         }
         let refuse = |failure: BuildError| error::to_status(&failure);
         let options = Options::read(&request).map_err(refuse)?;
-        let (platforms, question) = (options.platforms.clone(), options.question.clone());
+        let platforms = options.platforms.clone();
+        let question = options.question.clone();
         let request = options.into_request(&self.0, &started, &inputs).await.map_err(refuse)?;
         if !question.is_empty() {
             let result = Some(self.describe(request, &question).await?);

@@ -117,7 +117,8 @@ impl Builds {
     pub fn keep(self: &Arc<Self>, built: Vec<Built>) -> String {
         let name: String = rand::rng().sample_iter(Alphanumeric).take(25).map(char::from).collect();
         self.results().insert(name.clone(), built);
-        let (builds, expired) = (self.clone(), name.clone());
+        let builds = self.clone();
+        let expired = name.clone();
         skep_io::task::spawn(async move {
             tokio::time::sleep(RESULT_MEMORY).await;
             builds.results().remove(&expired);

@@ -88,7 +88,8 @@ impl Export<'_> {
 
     #[boxed]
     async fn output(&self, output: &Output) -> Result<Answer, BuildError> {
-        let (builder, first) = (&self.face.builder, &self.built[0]);
+        let builder = &self.face.builder;
+        let first = &self.built[0];
         match output {
             Output::Image { names, format, stores, push } => {
                 return self.image(names, format, *stores, push.as_ref()).await;

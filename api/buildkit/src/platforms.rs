@@ -11,7 +11,8 @@ const STEPS: StepId = 1 << 20;
 
 /// Reports the steps of one of several platforms, whose name is in theirs.
 pub fn events(build: &Arc<Build>, number: usize, platform: &str) -> BuildEvents {
-    let (build, platform) = (build.clone(), platform.to_owned());
+    let build = build.clone();
+    let platform = platform.to_owned();
     let first = StepId::try_from(number).unwrap_or_default().saturating_mul(STEPS);
     BuildEvents::new(move |event| build.progress.add(of_platform(event, first, &platform)))
 }

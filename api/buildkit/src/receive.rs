@@ -234,7 +234,8 @@ impl Sink for Directory {
         let (parent, name) = stat.path.rsplit_once('/').unwrap_or(("", &stat.path));
         self.enter(parent)?;
         let Some(directory) = self.open.last_mut() else { return Ok(false) };
-        let (fd, name) = (directory.fd.as_fd(), OsStr::new(name));
+        let fd = directory.fd.as_fd();
+        let name = OsStr::new(name);
         match stat.mode & go_mode::TYPES {
             0 => {
                 directory.names.insert(name.into());
@@ -263,7 +264,8 @@ impl Sink for Directory {
             go_mode::DIRECTORY => {
                 directory.names.insert(name.into());
                 let fd = open_or_create(fd, name)?;
-                let (path, stat) = (stat.path.clone(), Some(stat.clone()));
+                let path = stat.path.clone();
+                let stat = Some(stat.clone());
                 self.open.push(OpenDirectory { path, fd, names: HashSet::new(), stat });
                 Ok(false)
             }
@@ -306,7 +308,8 @@ impl Sink for Directory {
 
 /// Opens the file of an earlier build if it has the same metadata, and no other name that a change would affect.
 fn open_alike(directory: BorrowedFd<'_>, name: &OsStr, stat: &Stat) -> Option<File> {
-    let (old, time) = (rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).ok()?, time(stat));
+    let old = rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+    let time = time(stat);
     let is_alike = FileType::from_raw_mode(old.st_mode) == FileType::RegularFile
         && (old.st_size, old.st_nlink) == (stat.size, 1)
         && (old.st_mtime, i64::try_from(old.st_mtime_nsec).unwrap_or_default()) == (time.tv_sec, time.tv_nsec)
@@ -421,7 +424,8 @@ mod tests {
         };
         let small = stat("f", 0o644, 4);
         assert_eq!([after(&small, "shop"), after(&small, "blog"), after(&small, "blog")], [(1, true); 3]);
-        let (large, [a, b]) = (stat("f", 0o644, ALWAYS_RECEIVED), ["a", "b"].map(|text| text.repeat(1 << 20)));
+        let large = stat("f", 0o644, ALWAYS_RECEIVED);
+        let [a, b] = ["a", "b"].map(|text| text.repeat(1 << 20));
         assert_eq!([after(&large, &a), after(&large, &a)], [(1, true), (0, true)]);
         assert!(Directory::open(root.path(), true).unwrap().entry(0, &large).unwrap());
         let fixed = Stat { mod_time: 0, ..large };
@@ -445,7 +449,8 @@ mod tests {
 
     #[test]
     fn nothing_is_written_through_links() {
-        let (root, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         std::fs::write(outside.path().join("f"), "mine").unwrap();
         let out = Stat { linkname: outside.path().to_str().unwrap().into(), ..stat("l", go_mode::SYMLINK | 0o777, 0) };
         let into = send(root.path(), &[(out.clone(), ""), (stat("l/f", 0o644, 3), "bad")]);

@@ -62,7 +62,8 @@ pub async fn directory(face: &Face, session: &str, exporter: usize, built: &Buil
     let spool = spooled.map_err(io::Error::other).flatten().map_err(|error| failed(&error))?;
     let spool = Arc::new(spool);
     let (packets, queued) = mpsc::channel(QUEUE);
-    let (list, listed) = (spool.clone(), packets.clone());
+    let list = spool.clone();
+    let listed = packets.clone();
     // The client answers the call with its first packet, which follows the first one of the list.
     skep_io::task::spawn(async move {
         let entries = list.entries.iter().map(|(stat, _)| Packet { stat: Some(stat.clone()), ..Packet::default() });
@@ -75,7 +76,8 @@ pub async fn directory(face: &Face, session: &str, exporter: usize, built: &Buil
     let mut request = Request::new(ReceiverStream::new(queued));
     name_exporter(request.metadata_mut(), exporter);
     let answer = session.file_send().diff_copy(request).await.map_err(|status| error::of_client(&status))?;
-    let (mut answers, mut packets) = (answer.into_inner(), Some(packets));
+    let mut answers = answer.into_inner();
+    let mut packets = Some(packets);
     while let Some(answer) = answers.next().await {
         let answer = answer.map_err(|status| error::of_client(&status))?;
         let Some(sender) = packets.clone() else { continue };
@@ -172,7 +174,8 @@ impl Spool {
     fn send(&self, id: u32, packets: &mpsc::Sender<Packet>) -> io::Result<()> {
         let unknown = || io::Error::new(io::ErrorKind::InvalidInput, "the client requests a file that does not exist");
         let (stat, start) = self.entries.get(id as usize).ok_or_else(unknown)?;
-        let (mut position, end) = (*start, start + u64::try_from(stat.size).unwrap_or_default());
+        let mut position = *start;
+        let end = start + u64::try_from(stat.size).unwrap_or_default();
         loop {
             let mut data = vec![0; PACKET.min(usize::try_from(end - position).unwrap_or(PACKET))];
             self.contents.read_exact_at(&mut data, position)?;

@@ -97,7 +97,8 @@ impl SessionBuild {
 impl Drop for SessionBuild {
     fn drop(&mut self) {
         self.face.builds.end(self.session.clone());
-        let (face, session) = (self.face.clone(), std::mem::take(&mut self.session));
+        let face = self.face.clone();
+        let session = std::mem::take(&mut self.session);
         skep_io::task::spawn(async move {
             if let Ok(open) = face.sessions.get(&session).await {
                 open.close();

@@ -75,7 +75,8 @@ pub fn without_marks(marked: &str) -> String {
 
 /// The page without marks, and its pieces.
 fn split(marked: &str) -> (String, Vec<(String, String)>) {
-    let (mut html, mut pieces) = (String::with_capacity(marked.len()), Vec::new());
+    let mut html = String::with_capacity(marked.len());
+    let mut pieces = Vec::new();
     let mut open: Vec<(String, String)> = Vec::new();
     let mut add = |text: &str, open: &mut Vec<(String, String)>| {
         html.push_str(text);

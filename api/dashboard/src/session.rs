@@ -108,7 +108,10 @@ impl Session {
         // Compares in constant time.
         signature(key, text).verify_slice(&hex::decode(given).ok()?).ok()?;
         let mut parts = text.split('.');
-        let (version, role, expires, name) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let version = parts.next()?;
+        let role = parts.next()?;
+        let expires = parts.next()?;
+        let name = parts.next()?;
         let expires = Timestamp(expires.parse().ok()?);
         let session =
             Self { name: String::from_utf8(hex::decode(name).ok()?).ok()?, role: role.parse().ok()?, expires };
@@ -187,7 +190,8 @@ mod tests {
     fn wrong_links_do_not_lock_a_right_one_out_and_a_link_ends_with_the_sessions() {
         let links = Links::default();
         let make = || links.make(Grant { name: "a".into(), role: Role::Viewer, valid: 60 }, b"key", NOW);
-        let (right, ended) = (make(), make());
+        let right = make();
+        let ended = make();
         (0..100).for_each(|_| assert_eq!(links.open("wrong", b"key", NOW), None));
         assert!(links.open(&right, b"key", NOW).is_some());
         assert_eq!(links.open(&ended, b"the next key", NOW), None);

@@ -114,7 +114,8 @@ fn parts(key: &str) -> (String, &str) {
 
 /// Whether a host matches a pattern, in which `*` stands for any text without dots.
 fn host_matches(pattern: &str, host: &str) -> bool {
-    let (pattern, host): (Vec<&str>, Vec<&str>) = (pattern.split('.').collect(), host.split('.').collect());
+    let pattern: Vec<&str> = pattern.split('.').collect();
+    let host: Vec<&str> = host.split('.').collect();
     let matches = |(pattern, host): (&&str, &&str)| match pattern.split_once('*') {
         Some((head, tail)) => {
             host.len() >= head.len() + tail.len()

@@ -37,14 +37,19 @@ pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RequestError> 
 
 /// Upper bounds on the objects and the values in a JSON text.
 fn count(bytes: &[u8]) -> (usize, usize) {
-    let (mut objects, mut values, mut is_in_text) = (0, 1, false);
+    let mut objects = 0;
+    let mut values = 1;
+    let mut is_in_text = false;
     let mut rest = bytes.iter();
     while let Some(byte) = rest.next() {
         match byte {
             b'"' => is_in_text = !is_in_text,
             b'\\' => drop(rest.next()),
             _ if is_in_text => {}
-            b'{' => (objects, values) = (objects + 1, values + 1),
+            b'{' => {
+                objects = objects + 1;
+                values = values + 1;
+            }
             b'[' | b',' => values += 1,
             _ => {}
         }

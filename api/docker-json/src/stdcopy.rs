@@ -150,7 +150,8 @@ mod tests {
     use super::*;
 
     fn decode(framing: Framing, wire: &[u8]) -> (Vec<u8>, Result<(), FrameError>) {
-        let (mut decoder, mut output) = (Decoder::new(framing), Vec::new());
+        let mut decoder = Decoder::new(framing);
+        let mut output = Vec::new();
         decoder.feed(wire);
         loop {
             match decoder.take() {
@@ -178,28 +179,29 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn frames_are_decoded_unchanged_from_reads_of_any_size(
-            frames in prop::collection::vec((1u8..4, prop::collection::vec(any::<u8>(), 0..64)), 0..8),
-            cut in 1usize..40,
-        ) {
-            let kinds = [Kind::Output(OutputStream::Stdout), Kind::Output(OutputStream::Stderr), Kind::SystemError];
-            let wire: Vec<u8> = frames.iter().flat_map(|(k, p)| frame(kinds[usize::from(*k) - 1], p)).collect();
-            let (mut buffer, mut seen) = (BytesMut::new(), Vec::new());
-            for piece in wire.chunks(cut) {
-                buffer.extend_from_slice(piece);
-                while let Some((kind, payload)) = take(&mut buffer).unwrap() {
-                    seen.push((kind, payload.to_vec()));
+            #[test]
+            fn frames_are_decoded_unchanged_from_reads_of_any_size(
+                frames in prop::collection::vec((1u8..4, prop::collection::vec(any::<u8>(), 0..64)), 0..8),
+                cut in 1usize..40,
+            ) {
+                let kinds = [Kind::Output(OutputStream::Stdout), Kind::Output(OutputStream::Stderr), Kind::SystemError];
+                let wire: Vec<u8> = frames.iter().flat_map(|(k, p)| frame(kinds[usize::from(*k) - 1], p)).collect();
+                let mut buffer = BytesMut::new();
+    let mut seen = Vec::new();
+                for piece in wire.chunks(cut) {
+                    buffer.extend_from_slice(piece);
+                    while let Some((kind, payload)) = take(&mut buffer).unwrap() {
+                        seen.push((kind, payload.to_vec()));
+                    }
                 }
+                let sent: Vec<_> = frames.into_iter().map(|(k, p)| (kinds[usize::from(k) - 1], p)).collect();
+                prop_assert_eq!(seen, sent);
+                prop_assert!(buffer.is_empty());
             }
-            let sent: Vec<_> = frames.into_iter().map(|(k, p)| (kinds[usize::from(k) - 1], p)).collect();
-            prop_assert_eq!(seen, sent);
-            prop_assert!(buffer.is_empty());
-        }
 
-        #[test]
-        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-            let _ = decode(Framing::Marked, &bytes);
+            #[test]
+            fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+                let _ = decode(Framing::Marked, &bytes);
+            }
         }
-    }
 }

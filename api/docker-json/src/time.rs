@@ -67,7 +67,9 @@ pub fn parse_time(text: &str) -> Result<Option<u64>, TimeError> {
 /// # Errors
 /// A message with the text, for any other format.
 pub fn parse_past_time(text: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
-    if let Some(span) = parse_duration(text).filter(|_| text != "0") {
+    if let Some(span) = parse_duration(text)
+        && text != "0"
+    {
         let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         return Ok(Timestamp(now.0.saturating_sub(millis)));
     }
@@ -82,7 +84,8 @@ pub fn nanos(duration: Duration) -> i64 {
 /// A duration as `docker ps` shows it (`units.HumanDuration`).
 pub fn human_duration(span: Duration) -> String {
     let seconds = span.as_secs();
-    let (minutes, hours) = (seconds / 60, seconds.saturating_add(1800) / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds.saturating_add(1800) / 3600;
     match () {
         () if seconds < 1 => "Less than a second".into(),
         () if seconds == 1 => "1 second".into(),
@@ -132,7 +135,9 @@ mod tests {
     /// go-units rounds to the nearest hour, and derives days, weeks and months from that. Years are not rounded.
     #[test]
     fn durations_are_rounded_as_by_docker() {
-        let (minute, hour, day) = (60, 3600, 86_400);
+        let minute = 60;
+        let hour = 3600;
+        let day = 86_400;
         for (seconds, words) in [
             (0, "Less than a second"),
             (1, "1 second"),

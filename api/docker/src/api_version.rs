@@ -39,7 +39,8 @@ pub(crate) fn layer(inner: Router, product: &str) -> Router {
     let server = HeaderValue::from_str(&format!("Docker/skep-{product} (linux)"))
         .unwrap_or_else(|_| HeaderValue::from_static("Docker/skep (linux)"));
     Router::new().fallback(move |request: Request| {
-        let (inner, server) = (inner.clone(), server.clone());
+        let inner = inner.clone();
+        let server = server.clone();
         async move {
             if let Some(response) = podman::answer(request.uri().path()) {
                 return response;

@@ -43,8 +43,10 @@ impl<S: Unpin> Closable<S> {
     where
         S: Send + 'static,
     {
-        let (token, stream) = (CancellationToken::new(), Arc::new(Mutex::new(Some(stream))));
-        let (closed, weak) = ([(); 2].map(|()| Box::pin(token.clone().cancelled_owned())), Arc::downgrade(&stream));
+        let token = CancellationToken::new();
+        let stream = Arc::new(Mutex::new(Some(stream)));
+        let closed = [(); 2].map(|()| Box::pin(token.clone().cancelled_owned()));
+        let weak = Arc::downgrade(&stream);
         let drop_stream = Arc::new(move || {
             if let Some(stream) = weak.upgrade() {
                 *stream.lock() = None;

@@ -58,7 +58,8 @@ impl ConnectionSlots {
             }
         }
         let permit = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let (number, evicted) = (self.arrivals.fetch_add(1, Ordering::Relaxed), CancellationToken::new());
+        let number = self.arrivals.fetch_add(1, Ordering::Relaxed);
+        let evicted = CancellationToken::new();
         self.unanswered.lock().insert(number, evicted.clone());
         ConnectionSlot { _permit: permit, evicted, waiting: Some((self.unanswered.clone(), number)) }
     }

@@ -13,7 +13,7 @@ where
     J: Serialize,
 {
     let is_long = items.len() > LONG;
-    let encode = move || axum::Json(Vec::from_iter(items.iter().map(show))).into_response();
+    let encode = move || axum::Json(items.iter().map(show).collect::<Vec<_>>()).into_response();
     if !is_long {
         return encode();
     }
@@ -29,10 +29,10 @@ mod tests {
         let runtime = std::thread::current().id();
         for (length, is_outside) in [(LONG, false), (LONG + 1, true)] {
             let show = move |number: &usize| (*number, std::thread::current().id() != runtime);
-            let body = answer(Vec::from_iter(0..length), show).await.into_body();
+            let body = answer((0..length).collect::<Vec<_>>(), show).await.into_body();
             let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
             let shown: Vec<(usize, bool)> = serde_json::from_slice(&body).unwrap();
-            assert_eq!(shown, Vec::from_iter((0..length).map(|number| (number, is_outside))));
+            assert_eq!(shown, (0..length).map(|number| (number, is_outside)).collect::<Vec<_>>());
         }
     }
 }

@@ -64,7 +64,9 @@ impl Scope {
     pub async fn complete(&self, app: &App, query: &str, list: &mut Vec<ContainerSummary>) -> Result<(), ApiError> {
         let Ok(state) = app.control().map(|control| control.state()) else { return Ok(()) };
         let services = applied::services(&*state, self.project.as_deref());
-        let (mut current, mut nodes, mut projects) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let mut current = BTreeMap::new();
+        let mut nodes = BTreeSet::new();
+        let mut projects = BTreeSet::new();
         for (service, own) in services.iter().filter_map(|one| Some((one, ComposeService::of(&one.spec)?))) {
             projects.insert(own.project);
             if self.service.as_ref().is_some_and(|key| key != own.key) {
@@ -113,8 +115,9 @@ impl Scope {
         let Some(project) = &self.project else { return Ok(Vec::new()) };
         let (of_compose, mut labels): (BTreeSet<_>, BTreeSet<_>) =
             self.filters.get("label").into_iter().partition(|label| label.starts_with(COMPOSE_LABELS));
-        let (services, mut current, mut nodes) =
-            (skep_stack::with_swarm_life_cycle(state, project), BTreeMap::new(), BTreeSet::new());
+        let services = skep_stack::with_swarm_life_cycle(state, project);
+        let mut current = BTreeMap::new();
+        let mut nodes = BTreeSet::new();
         for (service, own) in
             services.iter().filter_map(|one| Some((one, ComposeService::of_any_life_cycle(&one.spec)?)))
         {
@@ -130,11 +133,11 @@ impl Scope {
             }
         }
         labels.insert(TASK_ID_LABEL.to_owned());
-        let mut filters = BTreeMap::from_iter(self.filters.pairs());
+        let mut filters: BTreeMap<_, _> = self.filters.pairs().into_iter().collect();
         filters.insert("label", labels.into_iter().collect());
         let filters = format!("filters={}", percent::encode(&serde_json::json!(filters).to_string()));
         let others = query.split('&').filter(|part| !part.starts_with("filters="));
-        let found = of_nodes(app, nodes, &Vec::from_iter(others.chain([&*filters])).join("&")).await?;
+        let found = of_nodes(app, nodes, &others.chain([&*filters]).collect::<Vec<_>>().join("&")).await?;
         let show = |mut one: ContainerSummary| {
             let (name, added, service) = current.remove(&one.id)?;
             one.labels.extend(added);

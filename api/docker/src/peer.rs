@@ -41,7 +41,8 @@ impl Peer {
     /// `None` when the client has left.
     pub fn unix(stream: &UnixStream) -> Option<Self> {
         let credentials = stream.peer_cred().ok()?;
-        let (user, pid) = (credentials.uid(), credentials.pid());
+        let user = credentials.uid();
+        let pid = credentials.pid();
         if user == 0 {
             return Some(Self::new("root".into(), true, pid));
         }

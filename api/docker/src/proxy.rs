@@ -31,7 +31,8 @@ use crate::stream::delivery::RELAY;
 pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path().to_owned();
     let mut parts = path.splitn(4, '/').skip(1);
-    let (kind, id) = (parts.next(), parts.next().map(decode));
+    let kind = parts.next();
+    let id = parts.next().map(decode);
     let verb = parts.next().filter(|_| request.method() == Method::POST && kind == Some("containers"));
     let is_attach = verb == Some("attach");
     if let (Some("build"), Ok(control)) = (kind, app.control()) {

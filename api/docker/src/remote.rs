@@ -139,7 +139,8 @@ impl HttpEngines {
         };
         let [stdout, stderr, follow] = [query.stdout, query.stderr, query.follow].map(u8::from);
         let tail = query.tail.map_or_else(|| "all".to_owned(), |n| n.to_string());
-        let (since, until) = (moment(query.since_nanos), moment(query.until_nanos));
+        let since = moment(query.since_nanos);
+        let until = moment(query.until_nanos);
         let path = format!(
             "/containers/{id}/logs?{form}&stdout={stdout}&stderr={stderr}&follow={follow}&tail={tail}\
              &since={since}&until={until}"

@@ -209,7 +209,8 @@ fn connection<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     impl hyper::service::Service<http::Request<Incoming>, Response = http::Response<Body>, Error = !, Future = Answer>,
 > {
     let service = service_fn(move |request: http::Request<Incoming>| -> Answer {
-        let (router, (peer, closer)) = (router.clone(), client.clone());
+        let router = router.clone();
+        let (peer, closer) = client.clone();
         Box::pin(async move {
             let mut request = request.map(|body| Body::new(RequestBody::new(body)));
             if let Some(peer) = peer {
@@ -254,7 +255,8 @@ mod tests {
     async fn at_the_limit_a_silent_client_makes_room_and_others_are_waited_for() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let folder = tempfile::tempdir().unwrap();
-        let (path, stop) = (folder.path().join("docker.sock"), CancellationToken::new());
+        let path = folder.path().join("docker.sock");
+        let stop = CancellationToken::new();
         let listener = bind_unix(&path).await.unwrap().into();
         let server = tokio::spawn(serve_at_most(1, listener, Router::new(), stop.clone(), Duration::ZERO));
         let ask = async || {

@@ -156,7 +156,8 @@ impl Local {
     }
 
     fn servers(&self, control: &dyn ControlPlane) -> Vec<(String, String)> {
-        let (own, port) = (self.backend.node(), self.listen.port());
+        let own = self.backend.node();
+        let port = self.listen.port();
         let url = |ip: IpAddr| format!("https://{}", SocketAddr::new(ip, port));
         // On loopback each manager serves its own host only.
         if self.listen.ip().is_loopback() {

@@ -108,7 +108,8 @@ impl Api {
         if token.is_empty() {
             return Err(unauthorized());
         }
-        let (control, now) = (self.backend.control()?, (self.backend.clock)());
+        let control = self.backend.control()?;
+        let now = (self.backend.clock)();
         let find = |world: World| {
             let state = &*world.0;
             if !is_token(token) {
@@ -127,9 +128,12 @@ impl Api {
                         };
                         let stored = world.document(known("ServiceAccount"), &account.namespace, &account.name);
                         let setting = access::setting_path();
-                        let paths = Vec::from_iter(
-                            stored.iter().chain(&secret).map(|document| document.path.as_str()).chain([&*setting]),
-                        );
+                        let paths: Vec<_> = stored
+                            .iter()
+                            .chain(&secret)
+                            .map(|document| document.path.as_str())
+                            .chain([&*setting])
+                            .collect();
                         Credential::new(&self.backend, state, &paths, Some(Timestamp(claims.exp.saturating_mul(1000))))
                     }
                 };
@@ -158,7 +162,8 @@ impl Api {
     async fn answer(&self, call: &mut Call, credential: &Credential) -> Result<Response<Body>, Refusal> {
         if let Some(other) = call.impersonated()? {
             if let Some(account) = &call.account {
-                let (name, namespace) = (&other.name, &other.namespace);
+                let name = &other.name;
+                let namespace = &other.namespace;
                 account.authorize(
                     &self.current().await?,
                     &Access { verb: "impersonate", group: "", resource: "serviceaccounts", name, namespace },
@@ -172,7 +177,8 @@ impl Api {
             ["api"] | ["api", _] | ["apis"] | ["apis", _] | ["apis", _, _] | ["openapi", ..] => {
                 // The index of OpenAPI puts it into addresses, for caches.
                 call.query.all("hash");
-                let (world, definitions) = (World(self.backend.control()?.state()), Arc::clone(&self.definitions));
+                let world = World(self.backend.control()?.state());
+                let definitions = Arc::clone(&self.definitions);
                 let accept = call.header(header::ACCEPT).to_owned();
                 return computed(move || describe(&world, &definitions.all(&world), &path, &accept)).await?;
             }
@@ -180,13 +186,15 @@ impl Api {
                 if call.header(header::ACCEPT).split(',').all(|one| one.contains("as=Table")) {
                     return Err(Refusal::new(406, "NotAcceptable", format!("{plural} cannot be shown as a table")));
                 }
-                let (world, review) = (self.current().await?, call.object().await?);
+                let world = self.current().await?;
+                let review = call.object().await?;
                 let review = review::answer(&world, plural, call, review, (self.backend.clock)())?;
                 return Ok(json_response(StatusCode::CREATED, &review));
             }
             ["apis", "metrics.k8s.io", _, rest @ ..] => {
                 let control = self.backend.control()?;
-                let (path, selector) = (rest.join("/"), call.query.selector(None)?);
+                let path = rest.join("/");
+                let selector = call.query.selector(None)?;
                 if let Some(account) = &call.account {
                     account.authorize(&World(control.current_state().await?), &review::of_metrics(rest))?;
                 }
@@ -197,13 +205,12 @@ impl Api {
                 let target = self.target(&call.path).await?;
                 let verb = target.verb(&call.method)?;
                 if let Some(account) = call.account.clone() {
-                    let (world, resource) = (self.current().await?, target.resource());
+                    let world = self.current().await?;
+                    let resource = target.resource();
                     // Reading a parameter consumes it.
                     let mut query = call.query.clone();
-                    let (watches, only) = (
-                        verb == Verb::Get && target.sub != "proxy" && query.is_true("watch"),
-                        query.text("fieldSelector"),
-                    );
+                    let watches = verb == Verb::Get && target.sub != "proxy" && query.is_true("watch");
+                    let only = query.text("fieldSelector");
                     account.authorize(&world, &review::of_objects(verb, &target, &resource, (watches, &only)))?;
                 } else {
                     review::authorize(&call.user, verb, &target)?;
@@ -249,7 +256,8 @@ impl Api {
         let backend = self.backend.by(&call.user.name);
         let control = backend.control()?;
         if matches!(target.sub.as_str(), "exec" | "attach" | "portforward" | "proxy") {
-            let (requester, attempt) = (Requester::of(call, false), Attempt::to_connect(call, target));
+            let requester = Requester::of(call, false);
+            let attempt = Attempt::to_connect(call, target);
             self.permit(target, &requester, attempt).await?;
         }
         match (verb, target.sub.as_str()) {
@@ -258,7 +266,8 @@ impl Api {
             }
             (_, "proxy") => proxy::answer(&backend, call, target, credential.clone()).await,
             (_, "token") => {
-                let (requester, request) = (Requester::of(call, false), call.object().await?);
+                let requester = Requester::of(call, false);
+                let request = call.object().await?;
                 self.permit(target, &requester, Attempt::new(Operation::Create, request.clone(), Value::Null)).await?;
                 let token = token::issue(&self.current().await?, target, &request, (backend.clock)())?;
                 let mut response = json_response(StatusCode::CREATED, &token);
@@ -276,7 +285,8 @@ impl Api {
                 Ok(json_response(StatusCode::OK, &scale))
             }
             (Verb::Get, _) if call.query.is_true("watch") => {
-                let (history, clock) = (Arc::clone(&self.history), Arc::clone(&self.backend.clock));
+                let history = Arc::clone(&self.history);
+                let clock = Arc::clone(&self.backend.clock);
                 let shared = Shared { history, feeds: self.feeds.clone(), clock, caller: Arc::new(backend) };
                 let options = WatchOptions::read(&mut call.query, &target.kind)?;
                 review::check_selector(&call.user, &target.kind, &options.selector)?;
@@ -347,9 +357,10 @@ impl Api {
             return Ok(json_response(StatusCode::OK, &shown));
         }
         self.history.keep(&state);
-        let (namespace, limit) = (target.namespace.clone(), limit.unwrap_or(usize::MAX));
-        let (list, parts) =
-            (List { kind: kind.clone(), namespace, selector, after, limit, form }, Arc::clone(&self.parts));
+        let namespace = target.namespace.clone();
+        let limit = limit.unwrap_or(usize::MAX);
+        let list = List { kind: kind.clone(), namespace, selector, after, limit, form };
+        let parts = Arc::clone(&self.parts);
         computed(move || text_response(StatusCode::OK, list.show(&world, &parts, now))).await
     }
 

@@ -24,7 +24,8 @@ pub async fn upgrade(call: &mut Call) -> Result<Option<Value>, Refusal> {
         let target = json!({"type": "Utilization", "averageUtilization": share});
         spec.insert("metrics".into(), json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));
     }
-    (object["apiVersion"], object["status"]) = (json!("autoscaling/v2"), json!({}));
+    object["apiVersion"] = json!("autoscaling/v2");
+    object["status"] = json!({});
     *call.request.body_mut() = object.to_string().into();
     Ok(Some(sent))
 }
@@ -34,7 +35,8 @@ pub async fn downgrade(response: Response<Body>, spec: Value) -> Response<Body> 
     let (head, body) = response.into_parts();
     let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     let created: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let (kind, metadata) = (&created["kind"], &created["metadata"]);
+    let kind = &created["kind"];
+    let metadata = &created["metadata"];
     let object = json!({"apiVersion": "autoscaling/v1", "kind": kind, "metadata": metadata, "spec": spec});
     Response::from_parts(head, object.to_string().into())
 }

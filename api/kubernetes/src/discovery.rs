@@ -30,7 +30,8 @@ fn resources(custom: &[Kind], group: &str, version: &str) -> Vec<Value> {
         let mut whole = json!({"name": kind.plural(), "singularName": kind.name().to_lowercase(),
             "namespaced": kind.namespaced, "kind": kind.name(), "verbs": ALL, "shortNames": kind.short_names()});
         if let Some(names) = kind.custom().map(|custom| &custom.definition().names) {
-            (whole["singularName"], whole["categories"]) = (json!(names.singular), json!(names.categories));
+            whole["singularName"] = json!(names.singular);
+            whole["categories"] = json!(names.categories);
         } else if CATEGORY_ALL.contains(&kind.plural()) {
             whole["categories"] = json!(["all"]);
         }
@@ -71,7 +72,7 @@ pub fn groups(custom: &[Kind]) -> Vec<(&str, Vec<&str>)> {
         all.entry((is_custom, group)).or_default().insert(version);
     }
     let sorted = |((_, group), versions)| {
-        let mut versions = Vec::from_iter(versions);
+        let mut versions: Vec<_> = versions.into_iter().collect();
         versions.sort_by_key(|version: &&str| Reverse(priority(version)));
         (group, versions)
     };
@@ -92,7 +93,7 @@ pub fn root(custom: &[Kind], is_core: bool, aggregated: bool) -> Value {
     let groups = groups(custom).into_iter().filter(|(group, _)| group.is_empty() == is_core);
     if aggregated {
         let item = |(group, versions): (&str, Vec<&str>)| {
-            let versions = Vec::from_iter(versions.iter().map(|version| aggregate(custom, group, version)));
+            let versions: Vec<_> = versions.iter().map(|version| aggregate(custom, group, version)).collect();
             json!({"metadata": {"name": group}, "versions": versions})
         };
         return json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {},
@@ -105,8 +106,8 @@ pub fn root(custom: &[Kind], is_core: bool, aggregated: bool) -> Value {
 }
 
 fn describe((group, versions): (&str, Vec<&str>)) -> Value {
-    let versions =
-        Vec::from_iter(versions.iter().map(|one| json!({"groupVersion": api_version(group, one), "version": one})));
+    let versions: Vec<_> =
+        versions.iter().map(|one| json!({"groupVersion": api_version(group, one), "version": one})).collect();
     json!({"name": group, "preferredVersion": versions.first(), "versions": versions})
 }
 
@@ -135,7 +136,8 @@ fn aggregate(custom: &[Kind], group: &str, version: &str) -> Value {
 /// `/apis/GROUP`.
 pub fn group(custom: &[Kind], name: &str) -> Option<Value> {
     let mut group = describe(groups(custom).into_iter().find(|(group, _)| *group == name && !name.is_empty())?);
-    (group["kind"], group["apiVersion"]) = (json!("APIGroup"), json!("v1"));
+    group["kind"] = json!("APIGroup");
+    group["apiVersion"] = json!("v1");
     Some(group)
 }
 

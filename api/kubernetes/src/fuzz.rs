@@ -30,7 +30,8 @@ pub fn body(bytes: &[u8]) {
 pub fn patch(bytes: &[u8]) {
     let Ok((object, body)) = serde_json::from_slice::<(Value, Value)>(bytes) else { return };
     let _ = patch::json(&mut object.clone(), &body);
-    let (layout, named) = (Layout::of(known("Deployment")), |name| FieldManager { name, subresource: "" });
+    let layout = Layout::of(known("Deployment"));
+    let named = |name| FieldManager { name, subresource: "" };
     let _ = patch::strategic(layout, &mut object.clone(), &body, Rules::Patch);
     let mut merged = object.clone();
     patch::merge(&mut merged, &body);

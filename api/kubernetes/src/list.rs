@@ -52,7 +52,9 @@ impl Parts {
 impl List {
     /// The answer as JSON: a table, or the objects themselves.
     pub fn show(&self, world: &World, parts: &Parts, now: Timestamp) -> String {
-        let (kind, after, namespace) = (&self.kind, self.after.as_ref(), self.namespace.as_deref());
+        let kind = &self.kind;
+        let after = self.after.as_ref();
+        let namespace = self.namespace.as_deref();
         let is_of_all = self.selector.name().is_none();
         let is_of_pods = kind.kind == "Pod" && is_of_all;
         let names = if is_of_pods { parts.names(world, self.namespace.as_ref()) } else { Arc::default() };
@@ -71,7 +73,8 @@ impl List {
             let objects = world.matching(kind, namespace, &self.selector).into_iter();
             Box::new(objects.filter(|object| after.is_none_or(|after| key(object) > *after)))
         };
-        let (mut text, mut last) = (String::new(), None);
+        let mut text = String::new();
+        let mut last = None;
         for object in objects.by_ref().take(self.limit) {
             last = Some(key(&object));
             let object = self.form.reduce(kind, object);
@@ -84,7 +87,9 @@ impl List {
         }
         let version = world.0.index();
         let mut metadata = json!({"resourceVersion": version.to_string()});
-        if let Some((namespace, name)) = last.filter(|_| objects.next().is_some()) {
+        if let Some((namespace, name)) = last
+            && objects.next().is_some()
+        {
             metadata["continue"] = json!(format!("{version}/{namespace}/{name}"));
         }
         match self.form.table {
@@ -118,7 +123,9 @@ mod tests {
                 json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": []}}),
             );
         }
-        let (mut found, mut after, parts) = (Vec::new(), None, Parts::default());
+        let mut found = Vec::new();
+        let mut after = None;
+        let parts = Parts::default();
         loop {
             let list = List {
                 kind: known("Pod").clone(),

@@ -51,7 +51,8 @@ pub async fn answer(
     if let Some(name) = name {
         let missing = || Refusal::new(404, "NotFound", format!("{name} has not been measured yet: try again in 10 s"));
         let mut item = items.pop().ok_or_else(missing)?;
-        (item["kind"], item["apiVersion"]) = (json!(kind), json!("metrics.k8s.io/v1beta1"));
+        item["kind"] = json!(kind);
+        item["apiVersion"] = json!("metrics.k8s.io/v1beta1");
         return Ok(item);
     }
     Ok(json!({"kind": format!("{kind}List"), "apiVersion": "metrics.k8s.io/v1beta1", "metadata": {}, "items": items}))

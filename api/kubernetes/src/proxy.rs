@@ -72,7 +72,8 @@ pub async fn answer(
     let sides = (hyper::upgrade::on(&mut call.request), hyper::upgrade::on(&mut response));
     skep_io::task::spawn(async move {
         let (Ok(client), Ok(pod)) = tokio::join!(sides.0, sides.1) else { return };
-        let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
+        let mut client = TokioIo::new(client);
+        let mut pod = TokioIo::new(pod);
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut client, &mut pod) => {}
             () = credential.ended() => {}
@@ -101,7 +102,7 @@ fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(Stri
     let number = |value: &Value| value.as_u64().and_then(|number| u16::try_from(number).ok());
     if target.kind.kind == "Pod" {
         let pod = Pod::of(&object);
-        let declared = Vec::from_iter(pod.ports().map(|own| own.port));
+        let declared: Vec<_> = pod.ports().map(|own| own.port).into_iter().collect();
         let port = if to.port.is_empty() { Ok(declared.first().copied().unwrap_or(80)) } else { to.port.parse() };
         let port = port.map_err(|_| Refusal::bad(format!("{:?} is not a port", to.port)))?;
         // The connection comes from the loopback address, which is the node's own for such a pod.

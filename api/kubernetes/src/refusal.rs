@@ -93,7 +93,7 @@ impl Refusal {
         };
         // kubectl prints causes in place of the message. `<nil>` is Kubernetes' name for the whole object.
         let cause = |(field, text): &(String, String)| json!({"reason": cause_type(text), "message": text, "field": if field.is_empty() { "<nil>" } else { field }});
-        let shown = Vec::from_iter(causes.iter().map(cause));
+        let shown: Vec<_> = causes.iter().map(cause).collect();
         let details = json!({"name": name, "group": kind.group(), "kind": kind.name(), "causes": shown});
         let whole =
             if kind.group().is_empty() { kind.name().to_owned() } else { format!("{}.{}", kind.name(), kind.group()) };

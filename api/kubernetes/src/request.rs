@@ -146,7 +146,8 @@ pub struct Call {
 
 impl Call {
     pub fn new(user: Token, request: Request<Body>) -> Self {
-        let (path, query) = (request.uri().path().to_owned(), Query::read(request.uri().query().unwrap_or_default()));
+        let path = request.uri().path().to_owned();
+        let query = Query::read(request.uri().query().unwrap_or_default());
         Self { user, account: None, method: request.method().clone(), path, query, request }
     }
 
@@ -238,7 +239,9 @@ impl Form {
 
 /// At least the number of values in a JSON text, counted without decoding it.
 pub fn count_values(json: &[u8]) -> usize {
-    let (mut count, mut is_in_string, mut is_escaped) = (1, false, false);
+    let mut count = 1;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -21,7 +21,9 @@ use crate::view::hidden;
 /// # Errors
 /// 403 when the user's role does not allow the request.
 pub fn authorize(user: &Token, verb: Verb, target: &Target) -> Result<(), Refusal> {
-    let (verb, resource, sub) = (verb.as_str(), target.kind.resource(), &target.sub);
+    let verb = verb.as_str();
+    let resource = target.kind.resource();
+    let sub = &target.sub;
     let plural = target.kind.custom().is_none().then(|| target.kind.plural());
     if is_allowed(user.role, verb, plural, sub) {
         return Ok(());
@@ -96,7 +98,8 @@ pub fn of_metrics<'a>(path: &[&'a str]) -> Access<'a> {
 
 /// The reviews of a client about itself, and those of servers in pods about their clients.
 pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: Timestamp) -> Result<Value, Refusal> {
-    let (Call { user, account, .. }, spec) = (call, &review["spec"]);
+    let Call { user, account, .. } = call;
+    let spec = &review["spec"];
     if let Some(asked) = ANSWERED.iter().find(|kind| kind.plural == plural && !plural.starts_with("self")) {
         match account {
             Some(account) => account.authorize(

@@ -100,7 +100,8 @@ impl Api {
     async fn listen_for_pods(&self, settings: &Settings) {
         let is_covered = settings.listen.ip().is_unspecified() && settings.listen.port() == API_PORT;
         loop {
-            if let Some(address) = (settings.mesh)().filter(|_| !is_covered)
+            if let Some(address) = (settings.mesh)()
+                && !is_covered
                 && let Ok(listener) = TcpListener::bind((address, API_PORT)).await
             {
                 return self.accept(listener, settings).await;
@@ -111,7 +112,8 @@ impl Api {
 
     async fn accept(&self, listener: TcpListener, settings: &Settings) {
         // Connections end with this future.
-        let (mut connections, mut open) = (JoinSet::new(), Open::default());
+        let mut connections = JoinSet::new();
+        let mut open = Open::default();
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -145,7 +147,8 @@ impl Api {
         };
         let Ok(Some(stream)) = tokio::time::timeout(TIMEOUT, handshake).await else { return };
         let service = service_fn(move |request: http::Request<Incoming>| {
-            let (api, has_token) = (self.clone(), Arc::clone(&has_token));
+            let api = self.clone();
+            let has_token = Arc::clone(&has_token);
             async move {
                 let response = api.respond(request.map(Body::new)).await;
                 has_token.fetch_or(response.extensions().get::<Authenticated>().is_some(), Ordering::Relaxed);
@@ -197,7 +200,8 @@ mod tests {
 
     #[tokio::test]
     async fn connections_without_a_token_give_way() {
-        let (mut tasks, mut open) = (JoinSet::<()>::new(), Open::default());
+        let mut tasks = JoinSet::<()>::new();
+        let mut open = Open::default();
         for has_token in [true, false, true] {
             open.0.push_back((tasks.spawn(std::future::pending()), Arc::new(has_token.into())));
         }

@@ -223,7 +223,8 @@ fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn node(object: &Value, age: Value) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let mut state = match status["conditions"][0]["status"].as_str() {
         Some("True") => "Ready".to_owned(),
         _ => "NotReady".to_owned(),
@@ -232,7 +233,7 @@ fn node(object: &Value, age: Value) -> Vec<Value> {
         state.push_str(",SchedulingDisabled");
     }
     let labels = object["metadata"]["labels"].as_object().into_iter().flat_map(|labels| labels.keys());
-    let roles = Vec::from_iter(labels.filter_map(|key| key.strip_prefix("node-role.kubernetes.io/"))).join(",");
+    let roles = labels.filter_map(|key| key.strip_prefix("node-role.kubernetes.io/")).collect::<Vec<_>>().join(",");
     let address = status["addresses"].as_array().into_iter().flatten().find(|a| a["type"] == "InternalIP");
     let address = address.map_or_else(|| "<none>".to_owned(), |address| text(&address["address"]));
     vec![
@@ -249,7 +250,8 @@ fn node(object: &Value, age: Value) -> Vec<Value> {
 }
 
 fn claim(object: &Value, age: Value) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let modes: Vec<&str> =
         spec["accessModes"].as_array().into_iter().flatten().filter_map(Value::as_str).map(short_mode).collect();
     vec![
@@ -354,7 +356,9 @@ fn short_age(seconds: u64) -> String {
     let two = |big: u64, unit: &str, small: u64, of: &str| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{of}") }
     };
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     match seconds {
         0..120 => format!("{seconds}s"),
         120..600 => two(minutes, "m", seconds % 60, "s"),

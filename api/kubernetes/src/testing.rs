@@ -78,7 +78,7 @@ impl Cluster {
     /// In one entry of the log, and so with one version.
     pub fn remove_together(&mut self, kind: &str, names: &[&str]) {
         let documents = names.iter().filter_map(|name| self.world().0.document(&path(kind, name)));
-        let removals = Vec::from_iter(documents.map(|document| Change::delete(&*document)));
+        let removals: Vec<_> = documents.map(|document| Change::delete(&*document)).into_iter().collect();
         self.core.propose(vec![removals.into()]);
     }
 
@@ -93,7 +93,9 @@ impl Cluster {
 
     /// Gives a service a published port, as the allocator would.
     pub fn publish(&mut self, name: &str, target: u16, published: u16) {
-        let (protocol, mode, published) = (Protocol::Tcp, PublishMode::Ingress, Some(published));
+        let protocol = Protocol::Tcp;
+        let mode = PublishMode::Ingress;
+        let published = Some(published);
         let port = PortConfig { name: String::new(), protocol, target, published, mode, address: None };
         self.core
             .update_service(self.service(name).expect("it exists").id, |service| service.endpoint.ports.push(port));
@@ -105,14 +107,14 @@ impl Cluster {
         for _ in 0..20 {
             self.core.settle();
             let world = self.world();
-            let collected = Vec::from_iter(Collector::default().collect(&world, self.core.now).steps.into_values());
+            let collected: Vec<_> = Collector::default().collect(&world, self.core.now).steps.into_values().collect();
             let planned = || ["shop", "team"].into_iter().flat_map(|name| plan(&Inputs::of(&world, name)).steps);
             let steps = if collected.is_empty() { planned().collect() } else { collected };
             if steps.is_empty() {
                 return count;
             }
             // As on the leader, a refused step may succeed after the others.
-            let outcomes = Vec::from_iter(steps.into_iter().map(|step| self.core.execute(step.into())));
+            let outcomes: Vec<_> = steps.into_iter().map(|step| self.core.execute(step.into())).collect();
             assert!(outcomes.iter().any(Result::is_ok), "{outcomes:?}");
             count += outcomes.len();
         }

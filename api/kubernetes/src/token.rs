@@ -130,7 +130,8 @@ pub fn fill_secret(
     let Some(uid) = uid_of(world, &Account { namespace: namespace.clone(), name: account.to_owned() }) else {
         return Ok(Some(format!("the Secret gets no token: create the service account {account:?} before it")));
     };
-    let (iat, jti) = (world.0.now().0 / 1000, format!("{name}/{uid}/{}", random_suffix()));
+    let iat = world.0.now().0 / 1000;
+    let jti = format!("{name}/{uid}/{}", random_suffix());
     let claims = Claims {
         iss: ISSUER.into(),
         sub: user(&namespace, account),

@@ -46,7 +46,8 @@ pub fn stack(parts: &Parts, problems: &mut Problems) {
             && file.name.ends_with(edge)
             && file.name.chars().all(|c| edge(c) || "-_.".contains(c));
         if !is_name {
-            let (word, name) = (file.kind.word(), &file.name);
+            let word = file.kind.word();
+            let name = &file.name;
             let text = format!(
                 "the name {name:?} of the {word} is not valid: use at most {MAX_FILE_NAME_LENGTH} letters, digits, -, _ and ."
             );

@@ -23,14 +23,15 @@ pub fn file(bytes: &[u8]) -> Option<Wanted> {
 pub fn objects(bytes: &[u8]) {
     let Ok(objects) = serde_json::from_slice::<Vec<Value>>(bytes) else { return };
     for subnet in [None, "10.42.0.0/15".parse().ok()] {
-        read_with("demo", &Vec::from_iter(&objects), ClusterContext { subnet, ..ClusterContext::default() });
+        read_with("demo", &objects.iter().collect::<Vec<_>>(), ClusterContext { subnet, ..ClusterContext::default() });
     }
 }
 
 /// Interpolates a value of a Compose file, and reads the same text as a `.env` file.
 pub fn interpolation(bytes: &[u8]) {
     let Ok(text) = decode(bytes) else { return };
-    let (variables, mut problems) = (variables(), Problems::new());
+    let variables = variables();
+    let mut problems = Problems::new();
     let file = problems.file(".env", &text);
     Interpolation::new(&variables).text(&text, SourceLocation::default(), &mut problems);
     crate::compose::dotenv::read(file, &text, &variables, &mut Variables::new(), &mut problems);

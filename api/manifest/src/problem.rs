@@ -164,7 +164,7 @@ impl Problems {
 
     /// By path. A file that was read twice has the greater need.
     pub(crate) fn kept(&self) -> BTreeMap<&String, &(String, Need)> {
-        let mut all = Vec::from_iter(self.files.iter().filter_map(|file| Some((&file.name, file.kept.as_ref()?))));
+        let mut all: Vec<_> = self.files.iter().filter_map(|file| Some((&file.name, file.kept.as_ref()?))).collect();
         all.sort_by_key(|(_, (_, need))| *need);
         all.into_iter().collect()
     }

@@ -185,8 +185,11 @@ pub struct Opened<'a> {
 /// Parses files.
 pub fn open<'a>(inputs: &'a [Input], options: &'a Options, disk: &'a dyn Disk) -> Opened<'a> {
     let mut problems = Problems::new();
-    let (mut documents, mut kubes, mut weight) = (Vec::new(), Vec::new(), 0_usize);
-    let (mut origins, mut composes) = (BTreeMap::new(), BTreeSet::new());
+    let mut documents = Vec::new();
+    let mut kubes = Vec::new();
+    let mut weight = 0_usize;
+    let mut origins = BTreeMap::new();
+    let mut composes = BTreeSet::new();
     for input in inputs.iter().take(MOST_FILES) {
         let file = problems.file(&input.name, &input.text);
         origins.insert(file, input.origin());

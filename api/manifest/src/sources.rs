@@ -26,13 +26,14 @@ struct Kept<'a>(&'a Sources);
 
 /// `None` if they are too large.
 pub(crate) fn keep(project: &str, inputs: &[Input], options: &Options, problems: &Problems) -> Option<Box<Sources>> {
-    let used = BTreeSet::from_iter(problems.references().values().flat_map(|one| one.set.iter().chain(&one.valueless)));
+    let used: BTreeSet<_> =
+        problems.references().values().flat_map(|one| one.set.iter().chain(&one.valueless)).collect();
     let is_used = |name: &str| used.contains(&name.to_owned()) || name == "COMPOSE_PROFILES";
     let file = |(path, (text, need)): (&String, &(String, Need))| match need {
         Need::UsedVariables => (path.clone(), dotenv::only(text, is_used)),
         Need::Whole => (path.clone(), text.clone()),
     };
-    let files = BTreeMap::from_iter(problems.kept().into_iter().map(file));
+    let files: BTreeMap<_, _> = problems.kept().into_iter().map(file).collect();
     if inputs.iter().map(|input| &input.text).chain(files.values()).map(String::len).sum::<usize>() > MAX_BYTES {
         return None;
     }
@@ -85,7 +86,7 @@ pub fn read_again(sources: &Sources) -> Result<Stack, Problems> {
         earlier_dotenv: Some(String::new()),
         ..Options::default()
     };
-    reader::read(&Vec::from_iter(sources.inputs.iter().map(input)), &options, &Kept(sources))
+    reader::read(&sources.inputs.iter().map(input).collect::<Vec<_>>(), &options, &Kept(sources))
 }
 
 /// The variables of the project's kept `.env`, or of its `--env-file`s.

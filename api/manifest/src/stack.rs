@@ -61,7 +61,8 @@ impl Stack {
         let (Some(checkout), []) = (&self.checkout, &self.objects[..]) else {
             return Err(SelectError::NotCompose);
         };
-        let mut others = BTreeMap::from_iter(self.parts.services.iter().map(|one| (&*one.spec.annotations.name, one)));
+        let mut others: BTreeMap<_, _> =
+            self.parts.services.iter().map(|one| (&*one.spec.annotations.name, one)).collect();
         let mut needed = Vec::new();
         for key in keys {
             let found = others.iter().find(|(_, service)| service.key == *key);

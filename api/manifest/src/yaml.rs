@@ -449,7 +449,8 @@ mod tests {
     fn aliases_count_with_their_bytes_and_their_depth() {
         let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(100_000), "*a,".repeat(20_000));
         assert!(parse("f", &long).unwrap_err().to_string().contains("more than 16777216 bytes"));
-        let (open, close) = ("[".repeat(60), "]".repeat(60));
+        let open = "[".repeat(60);
+        let close = "]".repeat(60);
         let deep = format!("a: &a {open}x{close}\nb: {open}*a{close}\n");
         assert!(parse("f", &deep).unwrap_err().to_string().contains("more than 100 levels"));
     }

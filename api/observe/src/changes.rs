@@ -65,6 +65,6 @@ impl Change {
             (old, new) => format!("{key} {old} → {new}"),
         };
         let parts = self.parts.iter().filter(|part| !self.values.contains_key(*part)).cloned();
-        Vec::from_iter(self.values.iter().map(value).chain(parts)).join(", ")
+        self.values.iter().map(value).chain(parts).collect::<Vec<_>>().join(", ")
     }
 }

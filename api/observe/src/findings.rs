@@ -124,9 +124,10 @@ pub fn tasks_to_read(overview: &Overview) -> Vec<&skep_proto::model::Task> {
 
 /// The cluster in one sentence.
 pub fn summary(overview: &Overview, found: &[Finding]) -> String {
-    let (services, nodes) = (overview.services.len(), overview.nodes.len());
+    let services = overview.services.len();
+    let nodes = overview.nodes.len();
     let failing = found.iter().filter(|f| matches!(f.subject, Subject::Service(_)) && f.outcome == Outcome::Failed);
-    let failing = BTreeSet::from_iter(failing.map(|finding| &finding.subject)).len();
+    let failing = failing.map(|finding| &finding.subject).into_iter().collect::<BTreeSet<_>>().len();
     let absent = || overview.services.iter().filter(|service| outage::is_absent(overview, service));
     let is_unknown =
         |service: &&ServiceOverview| outage::own_tasks(service).any(|task| outage::may_serve(overview, task));
@@ -153,7 +154,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let of_all = |n: usize| format!("{} of {}", number(n), count(services, "service"));
     let of_nodes = [(down, "down"), (silent, "silent")].into_iter().filter(|(n, _)| *n > 0);
     let of_nodes = of_nodes.map(|(n, state)| format!("{} {} {state}", count(n, "node"), are(n)));
-    let with_nodes = |first: String| Vec::from_iter([first].into_iter().chain(of_nodes.clone())).join(", ");
+    let with_nodes = |first: String| [first].into_iter().chain(of_nodes.clone()).collect::<Vec<_>>().join(", ");
     match (failing, down + silent) {
         _ if !has_leader => "The managers have no leader: nothing can be changed".into(),
         (1.., _) => with_nodes(format!("{} {needs} attention", of_all(failing))),
@@ -170,7 +171,9 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
         _ if absent > 0 => with_nodes(format!("{} {} not running", of_all(absent), are(absent))),
         (0, 0) if services == 1 => format!("The only service is running on {}", count(nodes, "node")),
         (0, 0) => format!("All {} services are running on {}", number(services), count(nodes, "node")),
-        (0, 1..) => format!("{}, all services are running", Vec::from_iter(of_nodes.clone()).join(", ")),
+        (0, 1..) => {
+            format!("{}, all services are running", of_nodes.clone().into_iter().collect::<Vec<_>>().join(", "))
+        }
     }
 }
 

@@ -68,7 +68,8 @@ fn of_event(overview: &Overview, event: &Event) -> Option<Entry> {
     let name = name.or_else(|| known().map(|node| node.name().to_owned())).unwrap_or_else(|| event.id.clone());
     let of = |key: &str| {
         let value = |end: &str| event.attributes.get(&format!("{key}.{end}")).map(String::as_str);
-        let (old, new) = (value("old"), value("new"));
+        let old = value("old");
+        let new = value("new");
         (old != new).then(|| (old.unwrap_or("none").to_owned(), new.unwrap_or("none").to_owned()))
     };
     let difference = |(old, new): (String, String)| {

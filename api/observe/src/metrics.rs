@@ -84,7 +84,8 @@ fn escaped(value: &str) -> String {
 
 /// The cluster as a manager sees it. `own` is that manager.
 pub fn of_cluster(snapshot: &Snapshot, own: Option<NodeId>) -> String {
-    let (overview, mut text) = (&snapshot.overview, Text::default());
+    let overview = &snapshot.overview;
+    let mut text = Text::default();
     let mut nodes: BTreeMap<(&str, String, &str), u64> = BTreeMap::new();
     for node in &overview.nodes {
         let role = if node.is_manager() { "manager" } else { "worker" };
@@ -179,7 +180,8 @@ pub fn of_node(report: &LoadReport, version: &str) -> String {
         labels
     };
     let cpu = report.containers.iter().map(|container| {
-        let (seconds, nanos) = (container.cpu_nanos / 1_000_000_000, container.cpu_nanos % 1_000_000_000);
+        let seconds = container.cpu_nanos / 1_000_000_000;
+        let nanos = container.cpu_nanos % 1_000_000_000;
         (labels(&container.name), format!("{seconds}.{nanos:09}"))
     });
     text.metric(Kind::Counter, "skep_container_cpu_seconds_total", "CPU time that the container used.", cpu);
@@ -261,7 +263,7 @@ mod tests {
         let mut snapshot = Snapshot::of(Sample::new(&["m1"]).overview());
         snapshot.findings = vec![Finding::new(Code::NodeSuperseded, Object::Node("w1".into())); 2];
         assert_eq!(
-            Vec::from_iter(of_cluster(&snapshot, None).lines().filter(|line| line.starts_with("skep_finding"))),
+            of_cluster(&snapshot, None).lines().filter(|line| line.starts_with("skep_finding")).collect::<Vec<_>>(),
             [
                 r#"skep_findings{outcome="failed"} 2"#,
                 r#"skep_findings{outcome="warning"} 0"#,

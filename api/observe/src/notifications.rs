@@ -121,7 +121,8 @@ impl Memory {
 /// The next message for a webhook, and what it has reported then. `None` when it knows everything.
 /// `others` counts the open problems that are recorded elsewhere.
 pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Value, Webhook)> {
-    let new = Vec::from_iter(settled.present.values().filter(|finding| !webhook.open.contains_key(&finding.key())));
+    let new: Vec<_> =
+        settled.present.values().filter(|finding| !webhook.open.contains_key(&finding.key())).into_iter().collect();
     let (mut open, over): (BTreeMap<_, _>, _) =
         webhook.open.clone().into_iter().partition(|(key, _)| settled.recent.contains(key));
     if new.is_empty() && over.is_empty() {
@@ -133,12 +134,12 @@ pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Valu
 
 /// The body of a message. Slack and Mattermost show `text`, Discord `content`.
 fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Value {
-    let headlines = Vec::from_iter(new.iter().map(|finding| finding.headline()));
-    let resolved = Vec::from_iter(over.values().cloned());
+    let headlines: Vec<_> = new.iter().map(|finding| finding.headline()).collect();
+    let resolved: Vec<_> = over.values().cloned().into_iter().collect();
     let mut room = TEXT;
     let mut listed = |word: &str, list: &[String]| {
         let fits = |line: &String| room.checked_sub(line.encode_utf16().count() + 1).map(|rest| room = rest).is_some();
-        let mut lines = Vec::from_iter(list.iter().take(LISTED).map(|text| line(word, text)).take_while(fits));
+        let mut lines: Vec<_> = list.iter().take(LISTED).map(|text| line(word, text)).take_while(fits).collect();
         if list.len() > lines.len() {
             lines.push(format!("{word}: {} more", list.len() - lines.len()));
         }
@@ -149,11 +150,14 @@ fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Va
         lines.push("No problems are left.".into());
     }
     let text = lines.join("\n");
-    let problems = Vec::from_iter(new.iter().map(|finding| &finding.problem));
-    let findings = Vec::from_iter(new.iter().map(|finding| {
-        let (kind, name) = finding.object.kind_and_name();
-        json!({"key": finding.key(), "code": finding.code, "kind": kind, "name": name})
-    }));
+    let problems: Vec<_> = new.iter().map(|finding| &finding.problem).collect();
+    let findings: Vec<_> = new
+        .iter()
+        .map(|finding| {
+            let (kind, name) = finding.object.kind_and_name();
+            json!({"key": finding.key(), "code": finding.code, "kind": kind, "name": name})
+        })
+        .collect();
     json!({
         "text": text, "content": text, "problems": problems, "resolved": resolved, "open": open,
         "findings": findings, "resolved_keys": Vec::from_iter(over.keys()),
@@ -162,11 +166,12 @@ fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Va
 
 /// A long one loses its middle, since its end has the code.
 fn line(word: &str, text: &str) -> String {
-    let all = Vec::from_iter(text.chars());
+    let all: Vec<_> = text.chars().collect();
     if all.len() <= LINE {
         return format!("{word}: {text}");
     }
-    let (start, end) = (String::from_iter(&all[..LINE - 100]), String::from_iter(&all[all.len() - 100..]));
+    let start: String = all[..LINE - 100].iter().collect();
+    let end: String = all[all.len() - 100..].iter().collect();
     format!("{word}: {start} … {end}")
 }
 
@@ -207,7 +212,8 @@ mod tests {
     /// The texts that a webhook gets, with findings every ten seconds.
     fn texts(seen: &[&[Finding]]) -> Vec<String> {
         let mut webhook = Webhook { url: "https://x/".into(), open: BTreeMap::new(), every: 0, undelivered: None };
-        let (mut memory, mut texts) = (Memory::default(), Vec::new());
+        let mut memory = Memory::default();
+        let mut texts = Vec::new();
         for (i, findings) in seen.iter().enumerate() {
             let settled = memory.see(findings, Timestamp(1_000_000 + i as u64 * 10_000));
             if let Some((message, reported)) = next(&webhook, &settled, 0) {
@@ -231,7 +237,8 @@ mod tests {
 
     #[test]
     fn what_comes_and_goes_sends_nothing_more() {
-        let (bad, well): ([Finding; 1], [Finding; 0]) = ([finding("web")], []);
+        let bad: [Finding; 1] = [finding("web")];
+        let well: [Finding; 0] = [];
         let flapping: Vec<&[Finding]> = (0..40).map(|i| if i % 2 == 0 { &bad[..] } else { &well[..] }).collect();
         assert!(texts(&flapping).is_empty());
         let mut seen: Vec<&[Finding]> = vec![&bad; 5];
@@ -252,9 +259,9 @@ mod tests {
     fn the_text_of_a_message_fits_discord() {
         for (count, length) in [(1, 9000), (8, 400), (1000, 3)] {
             let long = |i| Finding { problem: "😀".repeat(length), ..finding(&format!("s{i}")) };
-            let all = Vec::from_iter((0..count).map(long));
+            let all: Vec<_> = (0..count).map(long).collect();
             let over = all.iter().map(|finding| (finding.key(), finding.problem.clone())).collect();
-            let message = message(&Vec::from_iter(&all), &over, 0);
+            let message = message(&all.iter().collect::<Vec<_>>(), &over, 0);
             let text = message["content"].as_str().unwrap();
             assert!(text.encode_utf16().count() <= 2000 && text.contains("[ServiceCrashing]"), "{text}");
             assert_eq!(message["problems"].as_array().unwrap().len(), count);
@@ -265,7 +272,8 @@ mod tests {
     fn a_message_has_codes_and_continues_what_a_release_without_them_has_reported() {
         let open = ["db", "old"].map(|name| (format!("finding-service-{name}"), format!("{name} has failed")));
         let webhook = Webhook { url: "https://x/".into(), open: open.into(), every: 0, undelivered: None };
-        let (mut memory, found) = (Memory::default(), [finding("db"), finding("web")]);
+        let mut memory = Memory::default();
+        let found = [finding("db"), finding("web")];
         memory.see(&found, Timestamp(0));
         let (message, _) = next(&webhook, &memory.see(&found, Timestamp(0).after(SETTLED)), 0).unwrap();
         let text = "Problem: web keeps crashing [ServiceCrashing]\nResolved: old has failed";

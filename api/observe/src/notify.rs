@@ -32,7 +32,8 @@ type Webhooks = [(Arc<Document>, Webhook)];
 
 /// Runs until `stop`. Without webhooks it does nothing but look for them.
 pub async fn run(backend: Backend, stop: CancellationToken) {
-    let (mut leading, mut leaderless) = (Leading::default(), Leaderless::default());
+    let mut leading = Leading::default();
+    let mut leaderless = Leaderless::default();
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let look = async {
@@ -45,7 +46,8 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
             if webhooks.is_empty() {
                 continue;
             }
-            let (now, managers) = ((backend.clock)(), control.managers().await);
+            let now = (backend.clock)();
+            let managers = control.managers().await;
             let leader = managers.iter().find_map(|(id, manager)| manager.leader.then_some(*id));
             let overview = || Overview::after(before.as_ref(), &*control.state(), &managers, Audience::Viewers);
             // Without a leader the state is outdated, so that nothing else is known.
@@ -75,7 +77,8 @@ struct Leading {
 impl Leading {
     async fn report(&mut self, control: &dyn ControlPlane, webhooks: &Webhooks, found: &[Finding], now: Timestamp) {
         let settled = self.memory.see(found, now);
-        let (settled, alive) = (&settled, &self.alive);
+        let settled = &settled;
+        let alive = &self.alive;
         // Side by side, so that one that hangs delays no other.
         let reports = webhooks.iter().map(|(document, webhook)| async move {
             // Sends first: a message that arrives twice is better than one that never does.

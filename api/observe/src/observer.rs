@@ -49,7 +49,8 @@ impl Snapshot {
     /// Without findings, events and loads.
     pub fn of(overview: Overview) -> Self {
         let (findings, loads, events, history) = Default::default();
-        let (made_at, routes) = (overview.now, overview.routes.clone());
+        let made_at = overview.now;
+        let routes = overview.routes.clone();
         Self { revision: 1, made_at, overview, findings, loads, routes, events, history }
     }
 
@@ -125,7 +126,8 @@ impl Observer {
         self.inner.loads.start(&self.backend, &overview);
         let findings = findings::find(&overview, &self.inner.outputs.known());
         let revision = latest.as_ref().map_or(0, |(latest, _)| latest.revision + 1).max(now.0);
-        let (loads, events) = (self.inner.loads.latest(), control.events().past);
+        let loads = self.inner.loads.latest();
+        let events = control.events().past;
         let snapshot = Arc::new(Snapshot { revision, made_at: now, findings, loads, events, ..Snapshot::of(overview) });
         *latest = Some((snapshot.clone(), (self.backend.clock)()));
         Ok(snapshot)

@@ -329,7 +329,8 @@ impl Overview {
         let mut volumes = state.volumes();
         volumes.sort_by(|a, b| a.name().cmp(b.name()));
         let state_backups = state.cluster().and_then(|cluster| cluster.state_backups.clone());
-        let (mut failing_certificates, mut failing_revocations) = (BTreeMap::new(), BTreeMap::new());
+        let mut failing_certificates = BTreeMap::new();
+        let mut failing_revocations = BTreeMap::new();
         for document in state.documents(&Kind::Certificate.prefix()) {
             let Ok(CertificateRecord { expires, renew_at, failure, leaked, .. }) = document.read() else { continue };
             let Some(failure) = failure.filter(|failure| failure.count > 1 || failure.is_limited) else { continue };
@@ -473,7 +474,7 @@ mod tests {
             world.add_service(name, 1).stack(stack);
         }
         let overview = world.overview();
-        let names = |stack| String::from_iter(overview.services_of(stack).map(ServiceOverview::name));
+        let names = |stack| overview.services_of(stack).map(ServiceOverview::name).into_iter().collect::<String>();
         assert_eq!(["a", "ab", "b", "bb", "c", ""].map(names), ["y", "", "xz", "w", "", "alone"]);
     }
 
@@ -507,8 +508,8 @@ mod tests {
         let mut earlier = world.overview();
         // The services whose tasks were read again, and those whose slots were made again.
         let mut next = |world: &Sample| {
-            let (next, fresh) =
-                (Overview::after(Some(&earlier), &world.state(), &BTreeMap::new(), Audience::Admins), world.overview());
+            let next = Overview::after(Some(&earlier), &world.state(), &BTreeMap::new(), Audience::Admins);
+            let fresh = world.overview();
             let shown = |overview: &Overview| {
                 let of = |one: &ServiceOverview| (one.tasks.to_vec(), one.slots.clone(), one.condition);
                 overview.services.iter().map(of).collect::<Vec<_>>()
@@ -523,7 +524,8 @@ mod tests {
             new
         };
         let started = world.tasks.last_mut().unwrap();
-        (started.status.state, started.meta.version.0) = (TaskState::Running, 9);
+        started.status.state = TaskState::Running;
+        started.meta.version.0 = 9;
         assert_eq!(next(&world), ["web", "mailer web"]);
         world.now.0 += 3_600_000;
         assert_eq!(next(&world), ["", "mailer"]);

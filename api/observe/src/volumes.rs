@@ -23,7 +23,9 @@ pub fn moving(copy: &VolumeCopy) -> String {
         (MovePhase::Stopping, _) => format!("stopping its tasks, and copying the rest to {to}"),
         (MovePhase::Copying, None) => format!("copying to {to}"),
         (MovePhase::Copying, Some(progress)) => {
-            let (sent, size, rate) = (bytes(progress.bytes), bytes(progress.size), bytes(progress.bytes_per_second));
+            let sent = bytes(progress.bytes);
+            let size = bytes(progress.size);
+            let rate = bytes(progress.bytes_per_second);
             let downtime = progress.pass_milliseconds.map(|pass| {
                 format!(", expected downtime {:.1} s and a restart", Duration::from_millis(pass).as_secs_f32())
             });

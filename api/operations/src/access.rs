@@ -132,7 +132,8 @@ pub fn find_any_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> O
     let stored: TokenRecord = document.read().ok()?;
     // Comparing hashes needs no constant time: timing reveals nothing about the token.
     let is_valid = stored.hash == hash(text, &stored.stacks) && stored.expires.is_none_or(|expires| now < expires);
-    let (created, expires) = (document.meta.created_at, stored.expires);
+    let created = document.meta.created_at;
+    let expires = stored.expires;
     is_valid.then(|| Token { name: name.to_owned(), role: stored.role, created, expires, stacks: stored.stacks })
 }
 

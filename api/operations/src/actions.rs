@@ -43,7 +43,8 @@ impl Backend {
             }
             Action::Rollback { service } => {
                 let found = control.service(service).await?.service;
-                let (at, spec) = (found.meta.version, found.spec.clone());
+                let at = found.meta.version;
+                let spec = found.spec.clone();
                 let update = ServiceUpdate { rollback: true, auth_from_previous: true, ..ServiceUpdate::new(at, spec) };
                 control.update_service(&found.id.to_string(), update).await
             }
@@ -64,7 +65,8 @@ impl Backend {
     ) -> Result<(), ControlError> {
         let control = self.control()?;
         let found = control.service(service).await?.service;
-        let (id, mut spec) = (found.id.to_string(), found.spec.clone());
+        let id = found.id.to_string();
+        let mut spec = found.spec.clone();
         change(&mut spec)?;
         // Where an image cannot be found, the tasks say so.
         self.pin_images(&mut spec, Some(&id), Resolve::Changed).await;

@@ -30,7 +30,7 @@ pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
     let mut all = state.tasks_of(service.id);
     all.retain(|task| !is_step(task.spec_version));
     all.sort_by_key(|task| (!task.status.state.is_terminal(), task.meta.created_at));
-    let last = BTreeMap::from_iter(all.iter().map(|task| (slot(task), task.id)));
+    let last: BTreeMap<_, _> = all.iter().map(|task| (slot(task), task.id)).collect();
     all.retain(|task| {
         let is_current = last[&slot(task)] == task.id && task.desired != TaskState::Remove;
         let node = task.node.and_then(|node| state.node(node));
@@ -93,11 +93,12 @@ impl Follower {
 
     fn follow_nodes(&mut self) {
         let Ok(state) = self.backend.control().map(|control| control.state()) else { return };
-        let (services, own) = (services(&*state, self.project.as_deref()), self.backend.node());
+        let services = services(&*state, self.project.as_deref());
+        let own = self.backend.node();
         for node in services.iter().flat_map(|service| tasks(&*state, service)).filter_map(|task| task.node) {
             if Some(node) != own && self.followed.insert(node) {
-                let (remote, since) =
-                    (Arc::clone(&self.backend.remote), *self.positions.get(&node).unwrap_or(&self.since));
+                let remote = Arc::clone(&self.backend.remote);
+                let since = *self.positions.get(&node).unwrap_or(&self.since);
                 let feed =
                     async move { stream::iter(remote.applied_events(node, since).await).flatten() }.flatten_stream();
                 self.feeds.push(feed.map(Some).chain(stream::iter([None])).map(move |event| (node, event)).boxed());

@@ -98,7 +98,8 @@ impl Backend {
         let searches = references.iter().map(|reference| async move {
             let (copies, is_certain) = self.ask_for_copies(reference).await;
             let local = newest_local(&copies)?;
-            let (digest, tagged_at) = (describe(reference, local).digest, Timestamp(local.tagged_at));
+            let digest = describe(reference, local).digest;
+            let tagged_at = Timestamp(local.tagged_at);
             Some((reference.clone(), LocalImage { digest, tagged_at, is_certain }))
         });
         join_all(searches).await.into_iter().flatten().collect()
@@ -107,8 +108,8 @@ impl Backend {
     /// Warns of the images whose tags were built, loaded or tagged again since the service was pinned to them.
     pub async fn outdated_pins(&self, spec: &ServiceSpec) -> Vec<String> {
         let pinned = spec.task.containers.iter().filter_map(|container| container.image.split_once('@'));
-        let pinned = BTreeMap::from_iter(pinned.map(|(tag, digest)| (tag.to_owned(), digest)));
-        let present = self.local_digests(&Vec::from_iter(pinned.keys().cloned())).await;
+        let pinned: BTreeMap<_, _> = pinned.map(|(tag, digest)| (tag.to_owned(), digest)).into_iter().collect();
+        let present = self.local_digests(&pinned.keys().cloned().into_iter().collect::<Vec<_>>()).await;
         let name = &spec.annotations.name;
         let warn = |(tag, _): (&String, _)| {
             format!(
@@ -168,7 +169,8 @@ impl Backend {
             );
             async move { (at, tokio::time::timeout(REGISTRY, self.distribution(&container.image, auth)).await) }
         });
-        let (all_found, mut warnings) = (join_all(searches).await, Vec::new());
+        let all_found = join_all(searches).await;
+        let mut warnings = Vec::new();
         if lacks_platforms && earlier(0).is_none_or(|earlier| earlier.image != spec.task.containers[0].image) {
             spec.task.placement.platforms =
                 self.platforms_of_digest(&spec.annotations.labels, &spec.task.containers[0]).await;
@@ -375,7 +377,8 @@ pub(crate) fn by_age(a: &SharedManifest, b: &SharedManifest) -> Ordering {
 
 fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
     let SharedManifest { manifest, index, is_local, platform, .. } = shared;
-    let (given, index) = (reference.split_once('@').map(|(_, digest)| digest), index.as_ref().filter(|_| !is_local));
+    let given = reference.split_once('@').map(|(_, digest)| digest);
+    let index = index.as_ref().filter(|_| !is_local);
     let digest = given.or(index.map(String::as_str)).map_or_else(|| Digest::of(manifest).to_string(), str::to_owned);
     let document: serde_json::Value = serde_json::from_slice(manifest).unwrap_or_default();
     let media_type = match index {
@@ -383,7 +386,8 @@ fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
         None => document["mediaType"].as_str().unwrap_or(MANIFEST),
     };
     let mut parts = platform.split('/').map(str::to_owned);
-    let (os, architecture) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let os = parts.next().unwrap_or_default();
+    let architecture = parts.next().unwrap_or_default();
     // An index may have others as well.
     let is_known = index.is_none() && !os.is_empty() && !architecture.is_empty();
     let platforms = is_known.then(|| (architecture, os, parts.next().unwrap_or_default()));
@@ -398,8 +402,8 @@ fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
 /// The platforms of the nodes that can run an image. Nodes of arm64 run 32-bit ARM images, which Docker's client lets go
 /// to any node (moby `client/service_create.go`).
 fn platforms(found: Distribution) -> Vec<Platform> {
-    let mut all =
-        Vec::from_iter(found.platforms.into_iter().map(|(architecture, os, _)| Platform { architecture, os }));
+    let mut all: Vec<_> =
+        found.platforms.into_iter().map(|(architecture, os, _)| Platform { architecture, os }).collect();
     let linux = |architecture: &str| Platform { architecture: architecture.into(), os: "linux".into() };
     if all.contains(&linux("arm")) && !all.contains(&linux("arm64")) {
         all.push(linux("arm64"));
@@ -441,7 +445,8 @@ mod tests {
 
     #[test]
     fn a_name_stands_for_what_was_built_last_on_any_node() {
-        let (old, new) = (copy("old", 1, true, true), copy("new", 2, true, false));
+        let old = copy("old", 1, true, true);
+        let new = copy("new", 2, true, false);
         assert_eq!(chosen(&[old, new]), Some(&b"new"[..]));
         // Nodes pull images of registries for their tasks.
         let copies = [copy("built", 2, true, false), copy("pulled for a task", 3, false, false)];
@@ -449,7 +454,8 @@ mod tests {
         // The user pulled it after the build.
         assert_eq!(chosen(&[copy("built", 2, true, false), copy("pulled", 3, false, true)]), None);
         assert_eq!(chosen(&[]), None);
-        let (a, b) = (|| copy("a", 1, true, true), || copy("b", 1, true, false));
+        let a = || copy("a", 1, true, true);
+        let b = || copy("b", 1, true, false);
         assert_eq!(chosen(&[a(), b()]), chosen(&[b(), a()]), "the order of answers makes no difference");
     }
 
@@ -513,7 +519,7 @@ mod tests {
     fn an_image_for_32_bit_arm_may_go_to_nodes_of_arm64() {
         let nodes = |platform: &str| {
             let found = describe("a:1", &SharedManifest { platform: platform.into(), ..SharedManifest::default() });
-            Vec::from_iter(platforms(found).into_iter().map(|platform| platform.architecture))
+            platforms(found).into_iter().map(|platform| platform.architecture).collect::<Vec<_>>()
         };
         assert_eq!(nodes("linux/arm/v7"), ["arm", "arm64"]);
         assert_eq!(nodes("linux/arm64/v8"), ["arm64"]);

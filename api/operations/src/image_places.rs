@@ -26,7 +26,8 @@ impl Backend {
         let nodes = match self.control() {
             Ok(control) => control.nodes().await?,
             Err(ControlError::NotInSwarm | ControlError::CannotResume(_)) => {
-                let (info, report) = (self.engine.info().await?, self.engine.storage().await?);
+                let info = self.engine.info().await?;
+                let report = self.engine.storage().await?;
                 return Ok(join(vec![(info.name, Ok(report))]));
             }
             Err(error) => return Err(error.into()),
@@ -60,7 +61,8 @@ impl Backend {
         }
         let offers = control.offer_image(reference, &targets.keys().copied().collect::<Vec<_>>()).await?;
         let deliveries = targets.into_iter().zip(offers).map(|((id, node), image)| {
-            let (this, request) = (self.clone(), FetchImage { reference: reference.to_owned(), image, stack: None });
+            let this = self.clone();
+            let request = FetchImage { reference: reference.to_owned(), image, stack: None };
             async move {
                 let result = match this.node() == Some(id) {
                     true => this.engine.fetch_image(request).await.map_err(|error| error.to_string()),
@@ -86,7 +88,8 @@ impl Backend {
 
 fn join(answers: Vec<(String, Result<StorageReport, String>)>) -> ClusterImages {
     let mut found = BTreeMap::<(String, String), PlacedImage>::new();
-    let (mut nameless, mut missing) = (Vec::new(), Vec::new());
+    let mut nameless = Vec::new();
+    let mut missing = Vec::new();
     let mut add = |image: StoredImage, node: String| {
         let StoredImage { id, name, size, .. } = image;
         let new = PlacedImage { id: id.clone(), name: name.clone(), size, nodes: Vec::new() };

@@ -27,7 +27,7 @@ impl DeadRoute {
 
     /// For a task that is not ready: it may still open the port.
     pub fn while_starting(&self) -> String {
-        let open = Vec::from_iter(self.open.iter().map(u16::to_string)).join(" and ");
+        let open = self.open.iter().map(u16::to_string).collect::<Vec<_>>().join(" and ");
         let Self { address, port, .. } = self;
         format!(
             "the route {address} leads to port {port}, but it listens on {open}: end the route with {}",
@@ -37,7 +37,7 @@ impl DeadRoute {
 
     /// The endings with which the route would lead to an open port.
     pub fn corrections(&self) -> String {
-        Vec::from_iter(self.open.iter().map(|port| format!("`-> {port}`"))).join(" or ")
+        self.open.iter().map(|port| format!("`-> {port}`")).collect::<Vec<_>>().join(" or ")
     }
 }
 
@@ -81,7 +81,8 @@ pub async fn answered(
     state: &dyn ClusterState,
     services: &[Arc<Service>],
 ) -> BTreeMap<ServiceId, BTreeSet<String>> {
-    let (mut tasks, mut query) = (Tasks::new(), SurveyQuery::default());
+    let mut tasks = Tasks::new();
+    let mut query = SurveyQuery::default();
     for service in services.iter().filter(|service| service.spec.is_judged_by_answers()) {
         let Some((container, task)) = oldest(state, service.id, is_running) else { continue };
         query.pages.insert(container.clone(), Page::all(&service.spec).collect());
@@ -101,7 +102,7 @@ async fn ports_of(surveys: &dyn Surveys, tasks: Tasks) -> BTreeMap<ServiceId, BT
 }
 
 fn nodes_of(tasks: &Tasks) -> Vec<NodeId> {
-    BTreeSet::from_iter(tasks.values().filter_map(|task| task.node)).into_iter().collect()
+    tasks.values().filter_map(|task| task.node).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn is_running(task: &Task) -> bool {

@@ -43,7 +43,7 @@ impl Backend {
         let nodes = self.control()?.current_state().await?.nodes();
         let mut list = SnapshotList::default();
         for answer in
-            stream::iter(Vec::from_iter(nodes.into_iter().map(ask))).buffered(PARALLEL).collect::<Vec<_>>().await
+            stream::iter(nodes.into_iter().map(ask).collect::<Vec<_>>()).buffered(PARALLEL).collect::<Vec<_>>().await
         {
             match answer {
                 Ok(snapshots) => list.snapshots.extend(snapshots),

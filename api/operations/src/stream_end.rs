@@ -40,7 +40,8 @@ impl Linger {
 /// Passes on the rest of the input of a client that has left. The output is discarded, because a process that cannot
 /// write may not read either.
 pub async fn finish_input(input: impl Future<Output = ()>, output: impl Stream) {
-    let (mut input, mut discard) = (pin!(input), pin!(output.for_each(|_| async {})));
+    let mut input = pin!(input);
+    let mut discard = pin!(output.for_each(|_| async {}));
     tokio::select! {
         () = &mut input => drop(tokio::time::timeout(DISCARD, discard).await),
         () = &mut discard => input.await,

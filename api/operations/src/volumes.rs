@@ -37,7 +37,8 @@ impl Backend {
     /// Those of [`Self::control`], and when the cluster has no leader.
     pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>, ControlError> {
         let state = self.control()?.current_state().await?;
-        let (mut busy, mut standbys) = (BTreeSet::new(), BTreeSet::new());
+        let mut busy = BTreeSet::new();
+        let mut standbys = BTreeSet::new();
         for record in state.volumes() {
             busy.extend(record.moving.iter().filter(|moving| moving.phase != MovePhase::Waiting).map(|m| m.to));
             busy.extend(record.recovery.iter().filter_map(|recovery| recovery.to));
@@ -71,11 +72,12 @@ impl Backend {
     /// # Errors
     /// When the managers cannot say which ones are needed. Nothing is removed then.
     pub async fn prune_volumes(&self, names: Vec<String>) -> Result<(Vec<String>, u64), BackendError> {
-        let named = |names: &[String]| Vec::from_iter(names.iter().filter(|name| !is_anonymous(name)).cloned());
+        let named = |names: &[String]| names.iter().filter(|name| !is_anonymous(name)).cloned().collect::<Vec<_>>();
         let asked = named(&names);
-        let needed =
-            BTreeSet::from_iter(if asked.is_empty() { asked } else { self.swarm.needed_volumes(asked).await? });
-        let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+        let needed: BTreeSet<_> =
+            (if asked.is_empty() { asked } else { self.swarm.needed_volumes(asked).await? }).into_iter().collect();
+        let mut deleted = Vec::new();
+        let mut reclaimed = 0;
         for name in names.into_iter().filter(|name| !needed.contains(name)) {
             if self.engine.volume(&name).await.is_ok_and(|volume| is_folder(&volume)) {
                 continue;
@@ -124,7 +126,7 @@ fn with_progress(state: &dyn ClusterState, live: &Live) -> Vec<VolumeCopy> {
     let places = |record: &ClusterVolume| {
         let sealed = record.leftovers.iter().map(|left| left.node).chain(record.moving.iter().map(|moving| moving.to));
         let sealed = sealed.chain(record.recovery.iter().filter_map(|recovery| recovery.to));
-        Vec::from_iter(sealed.chain([record.owner]).map(|node| ClusterVolume::path(record.name(), node)))
+        sealed.chain([record.owner]).map(|node| ClusterVolume::path(record.name(), node)).collect::<Vec<_>>()
     };
     let paths: BTreeSet<String> = records.iter().flat_map(|record| places(record)).collect();
     let recorded: BTreeSet<&str> = records.iter().map(|record| record.name()).collect();
@@ -149,7 +151,7 @@ fn of_record(state: &dyn ClusterState, record: &ClusterVolume, live: &Live) -> V
         Some(node) if record.may_be_empty || !node.description.lacks_volume(record.name()) => CopyState::Current,
         Some(_) | None => CopyState::Lost,
     };
-    let services = BTreeSet::from_iter(record.users.iter().map(|user| user.service.clone()));
+    let services: BTreeSet<_> = record.users.iter().map(|user| user.service.clone()).collect();
     let progress = |node: NodeId| live.progress.get(&node)?.get(record.name()).copied();
     let hostname = |node| state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
     VolumeCopy {
@@ -194,7 +196,8 @@ fn standby_status(state: &dyn ClusterState, record: &ClusterVolume, standby: &St
 }
 
 fn backup_status(record: &ClusterVolume, progress: Option<MoveProgress>) -> Option<BackupStatus> {
-    let (schedule, is_running) = (record.protection().schedule, record.backup_run.is_some());
+    let schedule = record.protection().schedule;
+    let is_running = record.backup_run.is_some();
     let history = record.backups.clone().unwrap_or_default();
     let error = history.failure.map(|failure| failure.reason).unwrap_or_default();
     let progress = progress.filter(|_| is_running);

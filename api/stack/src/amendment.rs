@@ -36,7 +36,7 @@ pub(crate) fn of(state: &dyn ClusterState, stack: &str) -> Result<Amendment, Sta
     // The services may still have the values from before a release that has failed.
     let good = history.revisions.iter().rfind(|one| !one.failed).and_then(|one| one.wanted.sources.as_deref());
     let earlier = [before].into_iter().chain(good).map(|sources| &sources.stored);
-    let changed = BTreeSet::from_iter(earlier.clone().flat_map(|earlier| differing(earlier, &stored)));
+    let changed: BTreeSet<_> = earlier.clone().flat_map(|earlier| differing(earlier, &stored)).collect();
     let mut sources = Sources { stored, ..before.clone() };
     sources.shell.retain(|name, _| !changed.contains(name));
     let new = read_again(&sources).map_err(|problems| {
@@ -63,7 +63,8 @@ pub(crate) fn of(state: &dyn ClusterState, stack: &str) -> Result<Amendment, Sta
         let wanted = Wanted { files: request.wanted.files[..request.contents.len()].to_vec(), ..only_amended };
         StackLimit::of_repository(stack, state).check_request(&Request { wanted, ..Request::default() }, state)?;
     }
-    request.source = format!("variables: {}", listed(&Vec::from_iter(&changed - &amendment.unused), "and"));
+    request.source =
+        format!("variables: {}", listed(&(&changed - &amendment.unused).into_iter().collect::<Vec<_>>(), "and"));
     request.wanted.is_amendment = request.wanted.has(Dialect::Compose);
     request.wanted.directives.variables = new.parts.directives.variables;
     request.wanted.sources = Some(Box::new(sources));
@@ -89,9 +90,10 @@ fn used(files: &Stack, sources: &Sources) -> BTreeSet<String> {
 
 /// Refuses what only a checkout can change. Returns warnings.
 fn check(old: &Stack, new: &Stack) -> Result<Vec<String>, StackError> {
-    let keys = |files: &Stack| Vec::from_iter(files.parts.services.iter().map(|service| service.key.clone()));
-    let names = |files: &Stack| Vec::from_iter(files.parts.files.iter().map(|file| file.name.clone()));
-    let (before, now) = (&old.parts, &new.parts);
+    let keys = |files: &Stack| files.parts.services.iter().map(|service| service.key.clone()).collect::<Vec<_>>();
+    let names = |files: &Stack| files.parts.files.iter().map(|file| file.name.clone()).collect::<Vec<_>>();
+    let before = &old.parts;
+    let now = &new.parts;
     let external = |files: &Stack| Wanted::from(files).external_networks;
     if keys(old) != keys(new)
         || names(old) != names(new)
@@ -102,9 +104,9 @@ fn check(old: &Stack, new: &Stack) -> Result<Vec<String>, StackError> {
     }
     let mut warnings = Vec::new();
     for (old, new) in before.services.iter().zip(&now.services) {
-        let (key, life_cycle) = (&new.key, |parts: &skep_manifest::stack::Parts| {
-            parts.directives.life_cycles.get(&new.spec.annotations.name).copied()
-        });
+        let key = &new.key;
+        let life_cycle =
+            |parts: &skep_manifest::stack::Parts| parts.directives.life_cycles.get(&new.spec.annotations.name).copied();
         if !old.spec.mounts().eq(new.spec.mounts()) || life_cycle(before) != life_cycle(now) {
             return Err(needs_apply(&format!("a variable changes the mounts or the restarts of {key}")));
         }
@@ -173,7 +175,8 @@ mod tests {
             request.wanted.sources.as_mut().unwrap().is_limited = is_limited;
             let stack = request.wanted.name.clone();
             cluster.run(request);
-            let (state, path) = (cluster.state(), skep_proto::model::stack::Stack::path(&stack));
+            let state = cluster.state();
+            let path = skep_proto::model::stack::Stack::path(&stack);
             let mut stored = state.stack(&stack).unwrap();
             stored.variables.insert(name.into(), Confidential("true".into()));
             cluster.put(&path, stored.content());

@@ -68,7 +68,9 @@ pub fn decide(request: &Request, mut remarks: Remarks, state: &dyn ClusterState)
     }
     let shown = Shown(&plan);
     if let Some(revision) = apply.as_mut().and_then(|apply| apply.revision.as_mut()) {
-        (revision.at, revision.summary, revision.changes) = (rfc3339(state.now()), shown.summary(), shown.outline());
+        revision.at = rfc3339(state.now());
+        revision.summary = shown.summary();
+        revision.changes = shown.outline();
     }
     let answer =
         Answer { plan: shown.report(), text: shown.to_string(), refusals, warnings, accepted, ..Answer::default() };

@@ -22,7 +22,9 @@ pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
 /// The same, each with one of its stacks.
 pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
     let stacks = state.documents(&Kind::Release.prefix()).into_iter().map(|one| one.namespace().to_owned());
-    BTreeSet::from_iter(stacks)
+    stacks
+        .into_iter()
+        .collect::<BTreeSet<_>>()
         .into_iter()
         .flat_map(|stack| crate::revisions::readable(state, &stack))
         .flat_map(|revision| of_stack(&revision.pinned()).into_iter().zip(std::iter::repeat(revision.wanted.name)))
@@ -36,14 +38,16 @@ pub fn of_stack(wanted: &Wanted) -> BTreeSet<String> {
 /// Adds to the revision of an apply the digests that its services have afterwards.
 pub fn record(apply: &mut Apply, state: &dyn ClusterState) {
     let Some(revision) = &mut apply.revision else { return };
-    let pinned = |spec: &ServiceSpec| Vec::from_iter(spec.task.containers.iter().map(|own| own.image.clone()));
-    let written = BTreeMap::from_iter(apply.changes.iter().filter_map(|one| Some((&one.name, one.service()?))));
+    let pinned = |spec: &ServiceSpec| spec.task.containers.iter().map(|own| own.image.clone()).collect::<Vec<_>>();
+    let written: BTreeMap<_, _> = apply.changes.iter().filter_map(|one| Some((&one.name, one.service()?))).collect();
     let named = revision.wanted.images();
     for name in revision.wanted.services.keys() {
         let present = || state.service_named(name).map(|service| pinned(&service.spec));
         let mut images = written.get(name).map(|spec| pinned(spec)).or_else(present).unwrap_or_default();
         images.retain(|image| image.contains('@') && !named.contains(image));
-        revision.images.extend((!images.is_empty()).then(|| (name.clone(), images)));
+        if !images.is_empty() {
+            revision.images.push((name.clone(), images));
+        }
     }
 }
 
@@ -51,7 +55,8 @@ pub fn record(apply: &mut Apply, state: &dyn ClusterState) {
 pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterState) -> Vec<Refusal> {
     let mut searches = Vec::new();
     for spec in request.wanted.services.values() {
-        let (name, present) = (&spec.annotations.name, state.service_named(&spec.annotations.name));
+        let name = &spec.annotations.name;
+        let present = state.service_named(&spec.annotations.name);
         let task = present.as_ref().map(|service| &service.spec.task);
         let is_in_use =
             |image: &str| task.is_some_and(|task| task.images().any(|own| full_image(own) == full_image(image)));

@@ -99,7 +99,8 @@ impl StackLimit {
         let owns = |stack: &String| {
             repository != stack && Scope::new(self, stack, state).is_prefixed(&format!("{repository}-"), &['-', '_'])
         };
-        let (services, wanted) = (state.services(), full_image(without_digest(name)));
+        let services = state.services();
+        let wanted = full_image(without_digest(name));
         let others = services.iter().filter(|service| !self.covers(&service.spec.annotations.labels));
         let specs = others.flat_map(|one| one.previous.iter().map(|previous| &previous.spec).chain([&one.spec]));
         let mut images = specs.flat_map(|spec| spec.task.images());
@@ -177,7 +178,9 @@ struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     fn new(limit: &'a StackLimit, stack: &'a str, state: &'a dyn ClusterState) -> Self {
-        let (services, networks, files) = (state.services(), state.networks(), skep_backend::apply::files(state));
+        let services = state.services();
+        let networks = state.networks();
+        let files = skep_backend::apply::files(state);
         let other = |labels: &Labels| labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
         let of_services = services.iter().map(|service| &*service.spec.annotations.labels);
         let of_networks = networks.iter().map(|network| &network.spec.annotations);
@@ -428,7 +431,7 @@ impl<'a> Scope<'a> {
 
     /// Judges each name that the template may become. Any other placeholder than the slot is refused.
     fn volume_name(&self, template: &str) -> Verdict {
-        let names = BTreeSet::from_iter(self.slots(template).iter().map(|slot| template.replace(SLOT, slot)));
+        let names: BTreeSet<_> = self.slots(template).iter().map(|slot| template.replace(SLOT, slot)).collect();
         let verdict = names.iter().try_for_each(|name| self.expanded_volume_name(name));
         if is_name(&template.replace(SLOT, "1")) { self.or_right(Kind::Volume, template, verdict) } else { verdict }
     }

@@ -144,7 +144,7 @@ pub struct Answer {
 impl Answer {
     /// The losses to ask the user about, if nothing else stands in the way.
     pub fn open_losses(&self) -> Vec<&Loss> {
-        let open = Vec::from_iter(self.plan.losses.iter().filter(|loss| self.refusals.contains(&loss.refusal())));
+        let open: Vec<_> = self.plan.losses.iter().filter(|loss| self.refusals.contains(&loss.refusal())).collect();
         if open.len() == self.refusals.len() { open } else { Vec::new() }
     }
 }

@@ -15,7 +15,8 @@ use skep_proto::text::listed;
 /// Uses a network of another stack that has the `name` of one of the files, as Compose does.
 pub fn share(wanted: &mut Wanted, remarks: &mut Remarks, state: &dyn ClusterState) {
     for network in state.networks() {
-        let (spec, name) = (&network.spec, &network.spec.annotations.name);
+        let spec = &network.spec;
+        let name = &network.spec.annotations.name;
         // A name with the stack's prefix may be equal by accident.
         let is_foreign = !spec.annotations.is_of(&wanted.name) && !name.starts_with(&format!("{}_", wanted.name));
         let is_alike = |own: &NetworkSpec| {
@@ -36,7 +37,8 @@ pub async fn adopt(
     remarks: &mut Remarks,
     state: &dyn ClusterState,
 ) -> Result<Vec<LocalNetwork>, EngineError> {
-    let (known, mut bridges) = (state.networks(), backend.engine.networks().await?);
+    let known = state.networks();
+    let mut bridges = backend.engine.networks().await?;
     bridges.retain(|LocalNetwork { name, driver, .. }| {
         driver == "bridge"
             && name != "bridge"
@@ -44,10 +46,11 @@ pub async fn adopt(
             && known.iter().all(|network| network.spec.annotations.name != *name)
     });
     for bridge in &bridges {
-        let (name, mut users) = (&bridge.name, backend.engine.containers(true).await?);
+        let name = &bridge.name;
+        let mut users = backend.engine.containers(true).await?;
         users.retain(|user| user.networks.iter().any(|end| end.network_id == bridge.id || end.network == *name));
         if !users.is_empty() {
-            let users = listed(&Vec::from_iter(users.into_iter().map(|user| user.config.name)), "and");
+            let users = listed(&users.into_iter().map(|user| user.config.name).collect::<Vec<_>>(), "and");
             let message = format!(
                 "the network {name} is a bridge of one node, and cannot become the cluster's while it has containers: run \
                  `docker network disconnect {name}` for {users}, apply, connect them again, and restart a proxy among them, \

@@ -49,12 +49,13 @@ impl OpenImages {
         wanted: &mut Wanted,
         resolve: ResolveImage,
     ) -> Vec<String> {
-        let images = BTreeMap::from_iter(self.by_service.clone().into_values().flatten());
-        let (mut local, mut warnings) = (BTreeMap::<String, LocalImage>::new(), Vec::new());
+        let images: BTreeMap<_, _> = self.by_service.clone().into_values().flatten().collect();
+        let mut local = BTreeMap::<String, LocalImage>::new();
+        let mut warnings = Vec::new();
         let digests: BTreeMap<String, String> = match resolve {
             ResolveImage::Never => return warnings,
             ResolveImage::Changed => {
-                local = backend.local_images(&Vec::from_iter(images.into_keys())).await;
+                local = backend.local_images(&images.into_keys().collect::<Vec<_>>()).await;
                 local.iter().map(|(image, found)| (image.clone(), found.digest.clone())).collect()
             }
             ResolveImage::Always => {
@@ -118,15 +119,16 @@ fn earlier_pins(
     state: &dyn ClusterState,
     local: &LocalImages,
 ) -> BTreeMap<(String, String), String> {
-    let (wanted, mut pins) = (&request.wanted, BTreeMap::new());
-    let mut absent = Vec::from_iter(wanted.services.keys());
+    let wanted = &request.wanted;
+    let mut pins = BTreeMap::new();
+    let mut absent: Vec<_> = wanted.services.keys().into_iter().collect();
     absent.retain(|name| state.service_named(name).is_none() && !wanted.directives.pulls.contains_key(*name));
     if absent.is_empty() || local.images.is_empty() {
         return pins;
     }
     // The plan refuses a history that cannot be read.
     let revisions = crate::revisions::history(state, &wanted.name).unwrap_or_default().revisions;
-    let good = Vec::from_iter(revisions.iter().filter(|revision| !revision.failed).map(Revision::pinned));
+    let good: Vec<_> = revisions.iter().filter(|revision| !revision.failed).map(Revision::pinned).collect();
     for name in absent {
         let Some(spec) = good.iter().rev().find_map(|stack| stack.services.get(name)) else { continue };
         for image in spec.task.containers.iter().map(|container| &container.image) {

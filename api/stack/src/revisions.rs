@@ -75,7 +75,8 @@ fn add_verdicts(history: &mut History, releases: &[Release]) {
 /// The last revision, of which any part may still be as in those before it, back to one that did not fail.
 fn partly_written(history: &History) -> Option<Wanted> {
     let (last, earlier) = history.revisions.split_last()?;
-    let (mut wanted, good) = (last.wanted.clone(), earlier.iter().rposition(|one| !one.failed));
+    let mut wanted = last.wanted.clone();
+    let good = earlier.iter().rposition(|one| !one.failed);
     earlier[good.unwrap_or(0)..].iter().rev().for_each(|before| blend(&mut wanted, &before.wanted));
     Some(wanted)
 }

@@ -200,7 +200,7 @@ mod tests {
         let of = |name: &str, bytes| Variables::from([(name.to_owned(), Confidential("x".repeat(bytes)))]);
         let names = |change: SettingsChange| {
             let changed = change.apply(Stack { variables: of("A", 1), ..Stack::new("shop") });
-            changed.ok().map(|stack| String::from_iter(stack.variables.into_keys()))
+            changed.ok().map(|stack| stack.variables.into_keys().collect::<String>())
         };
         assert_eq!(names(SettingsChange { set: of("B", 1), ..SettingsChange::default() }).unwrap(), "AB");
         assert_eq!(names(SettingsChange { variables: Some(of("B", 1)), ..SettingsChange::default() }).unwrap(), "B");

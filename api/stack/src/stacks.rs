@@ -106,10 +106,13 @@ impl Stacks {
         if !sealed.refusals.is_empty() {
             return Ok(Answer { refusals: sealed.refusals, ..Answer::default() });
         }
-        let (resolve, mut shortfall) = (request.resolve, Shortfall::new(&request, sealed.omissions));
+        let resolve = request.resolve;
+        let mut shortfall = Shortfall::new(&request, sealed.omissions);
         let mut warnings = Vec::new();
         // A revision has the digests that it had.
-        if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_rollback) {
+        if !request.wanted.is_rollback
+            && let Some(backend) = self.backend.as_ref()
+        {
             shortfall.images = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
             warnings = open.0.pin(backend, &*self.documents.state(), &mut request.wanted, resolve).await;
         }
@@ -140,7 +143,9 @@ impl Stacks {
         {
             remarks.misdirected = release::ports::misdirected(surveys, &*self.documents.state(), &request.wanted).await;
         }
-        let (name, limit, containers) = (request.wanted.name.clone(), self.limit.clone(), remarks.takeover.clone());
+        let name = request.wanted.name.clone();
+        let limit = self.limit.clone();
+        let containers = remarks.takeover.clone();
         shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
         let Decision { mut answer, apply } = self
             .compute(move |state| {
@@ -184,10 +189,10 @@ impl Stacks {
         let writing = skep_io::task::spawn(async { Ok::<_, StackError>((writing.await?, takeover.await)) });
         let (number, unstopped) = writing.await.map_err(internal)??;
         answer.warnings.extend(unstopped);
-        answer
-            .accepted
-            .iter_mut()
-            .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
+        answer.accepted.iter_mut().for_each(|accepted| {
+            accepted.apply = Some(number);
+            accepted.release = Some(number);
+        });
         Ok(answer)
     }
 
@@ -201,7 +206,8 @@ impl Stacks {
     }
 
     async fn resolver(&self) -> Result<Resolver<'_>, ControlError> {
-        let (state, surveys) = (self.documents.current_state().await?, self.surveys.as_deref());
+        let state = self.documents.current_state().await?;
+        let surveys = self.surveys.as_deref();
         Ok(Resolver { state, surveys, node: self.node, limit: self.limit.as_ref(), workers: self.workers })
     }
 
@@ -218,7 +224,8 @@ impl Stacks {
             networks::share(wanted, remarks, &*state);
             bridges = networks::adopt(backend, wanted, remarks, &*state).await.map_err(internal)?;
         }
-        let (backend, containers) = (self.backend.clone(), remarks.takeover.clone());
+        let backend = self.backend.clone();
+        let containers = remarks.takeover.clone();
         Ok(async move {
             [networks::remove(backend.clone(), bridges).await, crate::takeover::stop(containers, backend).await]
                 .concat()
@@ -249,10 +256,13 @@ impl Stacks {
         let (Some(backend), Some(_), false) = (&self.backend, &request.unattended, request.dry_run) else {
             return Ok(Vec::new());
         };
-        let (state, mut warnings) = (self.documents.state(), Vec::new());
+        let state = self.documents.state();
+        let mut warnings = Vec::new();
         for image in self.own_images(&request.wanted).iter().filter(|image| request.is_built(image)) {
             let ImageCopies { error, .. } = images::secure(backend, &*state, image, &request.wanted.name).await?;
-            warnings.extend((!error.is_empty()).then(|| format!("the image {image} has no second copy yet: {error}")));
+            if !error.is_empty() {
+                warnings.push(format!("the image {image} has no second copy yet: {error}"));
+            }
         }
         Ok(warnings)
     }
@@ -301,7 +311,8 @@ impl Stacks {
 
     /// The state of a release and of its services.
     pub async fn release(&self, stack: &str, number: u64) -> Result<ReleaseStatus, StackError> {
-        let (stack, now) = (stack.to_owned(), self.documents.state().now());
+        let stack = stack.to_owned();
+        let now = self.documents.state().now();
         let read = self.compute(move |state| {
             let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
             let one = StoredRelease::read(state, state.document(&Release::path(&stack, number)).ok_or_else(missing)?)?;

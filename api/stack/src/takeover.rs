@@ -31,7 +31,7 @@ pub async fn listening(takeover: &Takeover, nodes: &dyn Surveys) -> BTreeSet<u16
     let all = || takeover.0.values().flatten();
     let query = SurveyQuery { listening: all().map(|found| found.id.clone()).collect(), ..SurveyQuery::default() };
     let surveys = nodes.survey(takeover.0.keys().copied().collect(), &query).await;
-    let open = BTreeMap::from_iter(surveys.into_values().flat_map(|survey| survey.listening));
+    let open: BTreeMap<_, _> = surveys.into_values().flat_map(|survey| survey.listening).collect();
     let ports = all().flat_map(|found| found.published.iter().map(|ports| (open.get(&found.id), ports)));
     ports.filter(|(open, (_, own))| open.is_some_and(|open| open.contains(own))).map(|(_, (port, _))| *port).collect()
 }

@@ -99,7 +99,8 @@ impl Cluster {
     }
 
     pub fn decide(&mut self, request: &Request) -> Decision {
-        let (state, takeover) = (self.state(), std::mem::take(&mut self.takeover));
+        let state = self.state();
+        let takeover = std::mem::take(&mut self.takeover);
         decide(request, Remarks { takeover, ..Remarks::default() }, &*state).unwrap()
     }
 
@@ -133,8 +134,8 @@ impl Cluster {
 
     /// An apply in several transactions, whose manager dies once it has written the service `last`.
     pub fn apply_until(&mut self, last: &str, text: &str) {
-        let (mut apply, spec) =
-            (self.prepare(text), |own: &Self| own.state().service_named(last).map(|one| one.spec.clone()));
+        let mut apply = self.prepare(text);
+        let spec = |own: &Self| own.state().service_named(last).map(|one| one.spec.clone());
         let before = spec(self);
         while spec(self) == before {
             assert!(!self.write(&mut apply, 1).unwrap());

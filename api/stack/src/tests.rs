@@ -39,7 +39,8 @@ fn scale(cluster: &mut Cluster, name: &str, replicas: u64) {
 #[test]
 fn an_apply_is_one_entry_of_the_log() {
     let mut cluster = Cluster::new();
-    let (text, before) = (file(&["a", "b"], "x:1", "one"), cluster.state().index());
+    let text = file(&["a", "b"], "x:1", "one");
+    let before = cluster.state().index();
     assert!(cluster.store(&cluster.request(&text)).text.ends_with("stack demo: 5 to create\n"));
     assert_eq!(cluster.state().index(), before + 1);
     assert_eq!(
@@ -67,9 +68,10 @@ fn of_two_applies_that_were_decided_together_one_is_written() {
 fn a_release_has_the_number_of_its_revision() {
     let numbers = |cluster: &Cluster| {
         let all = StoredRelease::all(&*cluster.state(), STACK).into_iter();
-        Vec::from_iter(all.map(|one| (one.release.number, one.release.revision)))
+        all.map(|one| (one.release.number, one.release.revision)).into_iter().collect::<Vec<_>>()
     };
-    let (mut cluster, bad) = (Cluster::new(), "services: {a: {image: crashes, restart: 'no', ports: ['80:80']}}");
+    let mut cluster = Cluster::new();
+    let bad = "services: {a: {image: crashes, restart: 'no', ports: ['80:80']}}";
     cluster.apply("services: {a: {image: x, restart: always}}");
     assert!(!cluster.apply(bad).accepted.unwrap().is_retry && cluster.apply(bad).accepted.unwrap().is_retry);
     cluster.roll_back(None);
@@ -161,7 +163,7 @@ fn nothing_is_written_if_the_cluster_refuses_one_service() {
 #[test]
 fn an_apply_that_is_larger_than_an_entry_of_the_log_takes_several() {
     let mut cluster = Cluster::new();
-    let configs = Vec::from_iter((0..4).map(|n| format!("c{n}: {{content: '{n}'}}"))).join(", ");
+    let configs = (0..4).map(|n| format!("c{n}: {{content: '{n}'}}")).collect::<Vec<_>>().join(", ");
     let mut request =
         cluster.request(&format!("services: {{a: {{image: x, configs: [c0, c1, c2, c3]}}}}\nconfigs: {{{configs}}}"));
     request.contents.iter_mut().flatten().for_each(|content| content.data.0.resize(900 << 10, b'x'));
@@ -190,7 +192,7 @@ fn a_large_apply_stops_when_its_stack_is_removed() {
 fn configs_go_with_the_last_revision_that_needs_them() {
     let mut cluster = Cluster::new();
     (1..=12).for_each(|n| drop(cluster.apply(&file(&["a"], "x:1", &n.to_string()))));
-    assert_eq!(revisions(&cluster), Vec::from_iter(3..=12));
+    assert_eq!(revisions(&cluster), (3..=12).collect::<Vec<_>>());
     assert_eq!(configs(&cluster), (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
 }
 
@@ -248,7 +250,7 @@ fn an_incomplete_apply_is_undone_by_the_earlier_files_and_by_a_rollback() {
         assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
         assert_eq!(cluster.service("demo_a").spec.mode, ServiceMode::Replicated { replicas: 7 }, "changed by hand");
         assert_eq!(
-            Vec::from_iter(cluster.history().revisions.iter().map(|one| one.failed)),
+            cluster.history().revisions.iter().map(|one| one.failed).collect::<Vec<_>>(),
             [false, false, true, false]
         );
     }
@@ -256,7 +258,8 @@ fn an_incomplete_apply_is_undone_by_the_earlier_files_and_by_a_rollback() {
 
 #[test]
 fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
-    let (good, bad) = (file(&["a", "b", "old"], "x:1", "one"), file(&["a", "b", "new"], "x:2", "two"));
+    let good = file(&["a", "b", "old"], "x:1", "one");
+    let bad = file(&["a", "b", "new"], "x:2", "two");
     let mut running = Cluster::new();
     running.apply(&good);
     let mut apply = running.prepare(&bad);
@@ -361,7 +364,8 @@ fn the_plan_and_the_store_agree_on_whether_tasks_are_replaced() {
             |keys: &str| format!("services: {{web: {{image: x, {keys}}}}}\nnetworks: {{back: {{internal: true}}}}");
         let mut cluster = Cluster::new();
         cluster.apply(&file(before));
-        let (request, version) = (cluster.request(&file(after)), cluster.service("demo_web").spec_version);
+        let request = cluster.request(&file(after));
+        let version = cluster.service("demo_web").spec_version;
         let decision = cluster.state().decide_apply(&request.proposal(), cluster.history(), Default::default());
         let steps = decision.unwrap().plan.steps;
         let is_planned = steps.iter().any(|step| {

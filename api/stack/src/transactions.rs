@@ -127,7 +127,8 @@ impl Transactions {
                 return Ok(*done);
             }
             // A smaller transaction meets fewer changes of others.
-            let (limit, own) = ((MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1), Arc::clone(this));
+            let limit = (MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1);
+            let own = Arc::clone(this);
             let next = workers.run(move || own.next(&*state, limit)).await.map_err(internal)?;
             let Transaction { steps, written, pending } = next?;
             match to.transact(steps).await {
@@ -152,9 +153,11 @@ impl Transactions {
             None => Ok(self.begin(Release { pending, ..self.release.clone() }, state)),
             Some(_) => self.go_on(pending, state),
         };
-        let (start, mut bytes) =
-            (self.written.unwrap_or(0), releases(0)?.iter().map(Step::document_bytes).sum::<usize>());
-        let (mut steps, mut written, mut must_wait) = (Vec::new(), start, false);
+        let start = self.written.unwrap_or(0);
+        let mut bytes = releases(0)?.iter().map(Step::document_bytes).sum::<usize>();
+        let mut steps = Vec::new();
+        let mut written = start;
+        let mut must_wait = false;
         for change in self.changes[start..].iter().take(limit) {
             let is_namespace = matches!(change.wanted, Object::Namespace(_));
             bytes += size(change, state);
@@ -162,7 +165,8 @@ impl Transactions {
                 break;
             }
             steps.extend(change.step(state).map_err(|why| self.failure(&format!("{}: {why}", change.describe())))?);
-            (written, must_wait) = (written + 1, is_namespace);
+            written = written + 1;
+            must_wait = is_namespace;
         }
         let pending = (self.changes.len() - written).max(must_wait.into());
         let mut all = releases(pending)?;
@@ -173,7 +177,8 @@ impl Transactions {
     /// Creates the release. It also writes the open releases and the last one as they are, so that the transaction is
     /// refused if another apply or an undo begins first.
     fn begin(&self, mut release: Release, state: &dyn ClusterState) -> Vec<Step> {
-        let (all, mut steps) = (Vec::from_iter(StoredRelease::each(state, &self.stack).flatten()), Vec::new());
+        let all: Vec<_> = StoredRelease::each(state, &self.stack).flatten().into_iter().collect();
+        let mut steps = Vec::new();
         let last = all.last().map(|last| last.release.number);
         for one in &all {
             let number = one.release.number;
@@ -320,8 +325,8 @@ mod tests {
     async fn a_large_apply_continues_under_the_next_leader() {
         for takes_effect in [true, false] {
             let mut cluster = Cluster::new();
-            let names = Vec::from_iter((0..6).map(|n| format!("c{n}")));
-            let configs = String::from_iter(names.iter().map(|name| format!("{name}: {{content: x}}, ")));
+            let names: Vec<_> = (0..6).map(|n| format!("c{n}")).collect();
+            let configs: String = names.iter().map(|name| format!("{name}: {{content: x}}, ")).collect();
             let text =
                 format!("services: {{a: {{image: x, configs: [{}]}}}}\nconfigs: {{{configs}}}", names.join(", "));
             let mut request = cluster.request(&text);

@@ -72,7 +72,7 @@ impl Shortfall {
                 self.pulled.extend(spec.task.containers.iter().map(|container| container.image.clone()));
             }
             let present = state.service_named(name);
-            let running = Vec::from_iter(present.iter().flat_map(|service| service.spec.task.images()));
+            let running: Vec<_> = present.iter().flat_map(|service| service.spec.task.images()).collect();
             for image in spec.task.images() {
                 let is_built = request.is_built(image);
                 let is_it =
@@ -99,7 +99,7 @@ impl Shortfall {
     pub fn add_to(self, answer: &mut Answer) {
         answer.pulled = self.pulled;
         let has_omissions = !(self.omissions.is_empty() && answer.omissions.is_empty());
-        let services = BTreeSet::from_iter(self.images.iter().map(|missing| missing.about.clone()));
+        let services: BTreeSet<_> = self.images.iter().map(|missing| missing.about.clone()).collect();
         for text in self.omissions.into_iter().chain(self.images.into_iter().map(|missing| missing.message)) {
             answer.warnings.push(text.clone());
             answer.omissions.push(text);
@@ -107,7 +107,7 @@ impl Shortfall {
         if !self.is_unattended || (answer.refusals.is_empty() && answer.omissions.is_empty()) {
             return;
         }
-        let names = BTreeSet::from_iter(answer.open_losses().into_iter().map(|loss| loss.name.clone()));
+        let names: BTreeSet<_> = answer.open_losses().into_iter().map(|loss| loss.name.clone()).collect();
         answer.cause = Some(if !names.is_empty() {
             Cause::Losses { names: names.into_iter().collect() }
         } else if !answer.refusals.is_empty() {

@@ -40,7 +40,8 @@ pub fn blend(whole: &mut Wanted, before: &Wanted) {
 pub fn specs(last: &Wanted, state: &dyn ClusterState) -> BTreeMap<String, ServiceSpec> {
     let of_service = |name: &String| {
         let present = state.service_named(name).filter(|found| found.spec.annotations.is_of(&last.name))?;
-        let (paths, wanted) = (&last.unsettled[name], Fields::of(last.services.get(name)?));
+        let paths = &last.unsettled[name];
+        let wanted = Fields::of(last.services.get(name)?);
         let seen = with_network_names(&present.spec, state);
         let mut fields = wanted.diff(&Fields::of(&seen));
         fields.retain(|field| paths.iter().any(|path| path.starts_with(&field.path) || field.path.starts_with(path)));

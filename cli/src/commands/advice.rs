@@ -20,7 +20,8 @@ fn grammar() -> Command {
 #[test]
 fn no_positional_argument_has_the_id_of_a_global_flag() {
     let skep = grammar();
-    let globals = Vec::from_iter(skep.get_arguments().filter(|arg| arg.is_global_set()).map(clap::Arg::get_id));
+    let globals: Vec<_> =
+        skep.get_arguments().filter(|arg| arg.is_global_set()).map(clap::Arg::get_id).into_iter().collect();
     let mut left = vec![&skep];
     while let Some(command) = left.pop() {
         let taken = command.get_positionals().find(|arg| globals.contains(&arg.get_id()));
@@ -31,14 +32,17 @@ fn no_positional_argument_has_the_id_of_a_global_flag() {
 
 #[test]
 fn each_advised_command_exists_and_is_run_by_a_test_with_its_flags() {
-    let (skep, top) = (grammar(), Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    let skep = grammar();
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let folders = ["README.md", "docs", "agent", "api", "cli", "daemon", "manager", "proto"];
     let is_advising = |path: &Path| {
         let name = path.strip_prefix(&top).unwrap().to_string_lossy();
         // The reference of commands is the grammar itself.
         !name.contains("tests") && !name.ends_with("commands.md") && !name.ends_with("advice.rs")
     };
-    let (mut used, mut faults, mut tested) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    let mut used = BTreeMap::new();
+    let mut faults = BTreeSet::new();
+    let mut tested = Vec::new();
     for (file, text) in folders.iter().flat_map(|folder| texts(&top.join(folder))) {
         if !is_advising(&file) || file.extension().is_none_or(|extension| extension != "md" && extension != "rs") {
             continue;
@@ -65,14 +69,14 @@ fn each_advised_command_exists_and_is_run_by_a_test_with_its_flags() {
             faults.insert(format!("{}: no test runs `skep {verbs} {flag}`: add it to advice.sh", file.display()));
         }
     }
-    assert!(used.len() > 200 && faults.is_empty(), "{}", Vec::from_iter(faults).join("\n"));
+    assert!(used.len() > 200 && faults.is_empty(), "{}", faults.into_iter().collect::<Vec<_>>().join("\n"));
 }
 
 /// The files in a folder and below it, each with its text.
 fn texts(path: &Path) -> Vec<(PathBuf, String)> {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| texts(&entry.unwrap().path())).collect(),
-        Err(_) => Vec::from_iter(std::fs::read_to_string(path).map(|text| (path.to_owned(), text))),
+        Err(_) => std::fs::read_to_string(path).map(|text| (path.to_owned(), text)).into_iter().collect::<Vec<_>>(),
     }
 }
 
@@ -80,7 +84,7 @@ fn texts(path: &Path) -> Vec<(PathBuf, String)> {
 fn words(line: &str) -> String {
     let line = line.replace("--daemon-arg", "daemon").replace(".lab(", " lab --dir lab ");
     let words = line.split([' ', '"', '\'', ',', '[', ']', '(', ')', '&', '=']).filter(|word| !word.is_empty());
-    format!(" {} ", Vec::from_iter(words).join(" "))
+    format!(" {} ", words.into_iter().collect::<Vec<_>>().join(" "))
 }
 
 /// What follows `skep` in backticks, at the start of a string, or at the start of a line of an example.
@@ -110,7 +114,10 @@ fn uses<'a>(skep: &Command, advice: &'a str) -> Result<Vec<(String, String)>, &'
         command.has_subcommands() && word.chars().all(|c| c.is_ascii_lowercase() || c == '-') && !word.starts_with('-')
     }) {
         match command.find_subcommand(word) {
-            Some(verb) => (command, verbs) = (verb, format!("{verbs} {word}")),
+            Some(verb) => {
+                command = verb;
+                verbs = format!("{verbs} {word}");
+            }
             None if command.get_positionals().next().is_some() => break,
             None => return Err(word),
         }

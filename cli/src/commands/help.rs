@@ -113,7 +113,8 @@ pub fn command() -> Command {
 
 /// All commands, in groups.
 pub fn all() -> String {
-    let (command, mut text) = (Invocation::grammar(), String::new());
+    let command = Invocation::grammar();
+    let mut text = String::new();
     for (group, names) in GROUPS {
         let found = names.iter().filter_map(|name| Some((name, about(&command, name)?)));
         let lines: Vec<String> = found.map(|(name, about)| format!("  {name:<13} {about}\n")).collect();

@@ -17,10 +17,11 @@ fn page() -> String {
         "# Commands\n\nEvery command of `skep`, as `skep COMMAND --help` describes it. This page is generated\n\
          (`{RECORD}`).\n\n| | |\n|---|---|\n"
     );
-    let group = |names: &[&str]| Vec::from_iter(names.iter().filter_map(|name| skep.find_subcommand(name)).cloned());
+    let group =
+        |names: &[&str]| names.iter().filter_map(|name| skep.find_subcommand(name)).cloned().collect::<Vec<_>>();
     for (title, names) in GROUPS {
         let links = group(names).into_iter().map(|command| format!("[{0}](#skep-{0})", command.get_name()));
-        writeln!(page, "| {title} | {} |", Vec::from_iter(links).join(", ")).unwrap();
+        writeln!(page, "| {title} | {} |", links.into_iter().collect::<Vec<_>>().join(", ")).unwrap();
     }
     page.push_str("\nAll commands take these flags:\n");
     table(&mut page, skep.get_arguments().filter(|arg| arg.is_global_set()));
@@ -66,7 +67,7 @@ impl Sections {
 
 fn table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {
     let is_shown = |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
-    let rows = String::from_iter(args.filter(is_shown).filter_map(row));
+    let rows: String = args.filter(is_shown).filter_map(row).collect();
     if !rows.is_empty() {
         write!(page, "\n| | |\n|---|---|\n{rows}").unwrap();
     }
@@ -78,7 +79,7 @@ fn row(arg: &Arg) -> Option<String> {
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
         let values = values.iter().filter(|value| !value.is_hide_set() && !arg.is_hide_possible_values_set());
-        let values = Vec::from_iter(values.map(|value| format!("`{}`", value.get_name())));
+        let values: Vec<_> = values.map(|value| format!("`{}`", value.get_name())).into_iter().collect();
         if !values.is_empty() {
             write!(help, " ({})", values.join(", ")).unwrap();
         }
@@ -98,7 +99,7 @@ fn row(arg: &Arg) -> Option<String> {
 fn escaped(text: &str) -> String {
     let plain = |part: &str| part.replace('<', "&lt;").replace('*', "\\*");
     let parts = text.split('`').enumerate().map(|(index, part)| if index % 2 == 0 { plain(part) } else { part.into() });
-    Vec::from_iter(parts).join("`")
+    parts.into_iter().collect::<Vec<_>>().join("`")
 }
 
 fn wrapped(text: &str) -> String {
@@ -112,12 +113,13 @@ fn wrapped(text: &str) -> String {
         }
         lines.join("\n")
     };
-    Vec::from_iter(text.split("\n\n").map(paragraph)).join("\n\n")
+    text.split("\n\n").map(paragraph).collect::<Vec<_>>().join("\n\n")
 }
 
 #[test]
 fn the_page_is_current() {
-    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md"), page());
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
+    let page = page();
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
     }

@@ -54,7 +54,8 @@ pub fn enter(home: &Path, shared: &[PathBuf]) -> anyhow::Result<()> {
 }
 
 fn open_or_create(home: &Path, shared: &[PathBuf]) -> anyhow::Result<File> {
-    let (folder, pin) = (home.join("mounts"), home.join("mounts/namespace"));
+    let folder = home.join("mounts");
+    let pin = home.join("mounts/namespace");
     fs::create_dir_all(&folder)?;
     // Two commands may find the node without a namespace.
     let lock = File::open(&folder)?;
@@ -151,7 +152,8 @@ fn create(home: &Path, shared: &[PathBuf]) -> anyhow::Result<File> {
 }
 
 fn show_system(name: &str, home: &Path, root: &Path) -> anyhow::Result<()> {
-    let (original, target) = (Path::new("/").join(name), root.join(name));
+    let original = Path::new("/").join(name);
+    let target = root.join(name);
     if let Ok(to) = fs::read_link(&original) {
         return link(&to, &target);
     }

@@ -88,7 +88,8 @@ pub fn build_bridge(dir: &Path, state: &LabState) -> anyhow::Result<()> {
 
 /// Creates a node's namespace, and connects it to the bridge.
 pub fn connect_node(dir: &Path, state: &LabState, node: &NodeState) -> anyhow::Result<()> {
-    let (bridge, namespace) = (namespace_path(dir, BRIDGE_NAMESPACE), namespace_path(dir, &node.name));
+    let bridge = namespace_path(dir, BRIDGE_NAMESPACE);
+    let namespace = namespace_path(dir, &node.name);
     pin_namespace(&namespace)?;
     let port = node.bridge_port();
     let links = Links::connect(Some(&bridge))?;
@@ -128,7 +129,9 @@ fn allow_outbound(dir: &Path, state: &LabState) -> anyhow::Result<()> {
         changed.save(dir)?;
         std::fs::write(FORWARDING, "1").context("setting net.ipv4.ip_forward")?;
     }
-    let (table, link, subnet) = (host_table(state), host_link(state), state.subnet);
+    let table = host_table(state);
+    let link = host_link(state);
+    let subnet = state.subnet;
     nft(
         None,
         &format!(
@@ -153,7 +156,8 @@ fn allow_outbound(dir: &Path, state: &LabState) -> anyhow::Result<()> {
 fn dropping_forward_chain() -> Option<String> {
     let output = Command::new("nft").args(["list", "chains", "ip"]).output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let (mut table, mut chain) = (String::new(), String::new());
+    let mut table = String::new();
+    let mut chain = String::new();
     for line in text.lines().map(str::trim) {
         match line.split_whitespace().collect::<Vec<_>>().as_slice() {
             ["table", family, name, ..] => table = format!("{family} {name}"),
@@ -175,7 +179,8 @@ pub fn set_node_cut(dir: &Path, node: &NodeState, cut: bool) -> anyhow::Result<(
 /// Drops frames between two ports, or stops dropping them.
 pub fn set_pair_cut(dir: &Path, a: &NodeState, b: &NodeState, cut: bool) -> anyhow::Result<()> {
     let bridge = namespace_path(dir, BRIDGE_NAMESPACE);
-    let (a, b) = (a.bridge_port(), b.bridge_port());
+    let a = a.bridge_port();
+    let b = b.bridge_port();
     let verb = if cut { "add" } else { "delete" };
     nft(
         Some(&bridge),

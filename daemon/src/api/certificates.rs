@@ -34,7 +34,8 @@ impl Certificates {
     /// The settings for the next connection. Files that cannot be used, such as a key without its certificate while both
     /// are being replaced, leave the previous certificate in use.
     pub fn current(&self) -> Arc<ServerConfig> {
-        let (loaded, versions) = (self.loaded.load_full(), versions(&self.files));
+        let loaded = self.loaded.load_full();
+        let versions = versions(&self.files);
         if loaded.versions == versions {
             return loaded.config.clone();
         }

@@ -65,7 +65,8 @@ impl ClusterCertificate {
     pub fn current(&self) -> io::Result<Arc<ServerConfig>> {
         let control = self.swarm.control().map_err(io::Error::other)?;
         let cluster = control.state().cluster().ok_or_else(|| io::Error::other(ControlError::NotInSwarm))?;
-        let (now, roots) = (now(), cluster.trusted_roots());
+        let now = now();
+        let roots = cluster.trusted_roots();
         let mut issued = self.issued.lock();
         if let Some(issued) = issued.as_mut()
             && issued.roots == roots

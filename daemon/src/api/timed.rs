@@ -11,7 +11,9 @@ use skep_backend::counters::RequestDurations;
 /// Counts how long each request takes until its answer begins. Streams would count as long as clients listen.
 pub fn timed(router: Router, durations: Arc<RequestDurations>) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| {
-        let (durations, method, start) = (Arc::clone(&durations), request.method().clone(), Instant::now());
+        let durations = Arc::clone(&durations);
+        let method = request.method().clone();
+        let start = Instant::now();
         async move {
             let response = next.run(request).await;
             durations.of(method.as_str()).add(start.elapsed());

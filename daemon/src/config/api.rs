@@ -143,7 +143,8 @@ mod tests {
     #[test]
     fn the_dashboard_has_a_certificate_of_the_cluster_or_of_files() {
         assert_eq!(config("log: info").unwrap().dashboard, None);
-        let (address, files) = ("dashboard: '0.0.0.0:7443'\n", "dashboard-cert: /c\ndashboard-key: /k\n");
+        let address = "dashboard: '0.0.0.0:7443'\n";
+        let files = "dashboard-cert: /c\ndashboard-key: /k\n";
         let read = |text: String| config(&text).map(|config| config.dashboard.unwrap().1);
         let own = ServerFiles { ca: None, cert: "/c".into(), key: "/k".into() };
         assert_eq!(read(format!("{address}{files}")), Ok(DashboardCertificate::Files(own)));

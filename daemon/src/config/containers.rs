@@ -123,7 +123,8 @@ fn bridge(settings: &Settings, subnet: Option<IpNet>, problems: &mut Problems) -
 /// Reads `base=SUBNET,size=LENGTH`.
 fn read_pool(text: &str) -> Result<AddressPool, String> {
     let wrong = || "write base=10.10.0.0/16,size=24".to_owned();
-    let (mut base, mut size) = (None, None);
+    let mut base = None;
+    let mut size = None;
     for part in text.split(',') {
         match part.split_once('=') {
             Some(("base", value)) => base = Some(value.parse::<IpNet>().map_err(|_| wrong())?),
@@ -235,8 +236,8 @@ mod tests {
     #[test]
     fn reserved_memory_is_nothing_or_a_part_of_the_machine() {
         let read = |text: &str| {
-            let (settings, mut problems) =
-                (Settings { reserved_memory: Some(text.into()), ..Settings::default() }, Problems(Vec::new()));
+            let settings = Settings { reserved_memory: Some(text.into()), ..Settings::default() };
+            let mut problems = Problems(Vec::new());
             let found = reserve(&settings, &mut problems);
             problems.0.is_empty().then_some(found)
         };

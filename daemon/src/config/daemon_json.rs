@@ -42,7 +42,9 @@ fn translate(text: &str, flags: &Settings) -> Result<DaemonJson, Vec<String>> {
     };
     let given = serde_json::to_value(flags).expect("settings are plain data");
     let mut read = DaemonJson::default();
-    let (mut problems, mut unknown, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut unknown = Vec::new();
+    let mut conflicts = Vec::new();
     for (key, value) in &content {
         match meaning(key, value) {
             Meaning::Setting(name, value) => {

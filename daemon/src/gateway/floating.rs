@@ -91,7 +91,9 @@ impl Floating {
 
     /// Returns whether the next request can wait for its usual time.
     async fn renew(&mut self, ordered: &FloatingAddress, asked_at: Instant) -> bool {
-        let (address, own, until) = (ordered.address, ordered.clone(), asked_at + LEASE);
+        let address = ordered.address;
+        let own = ordered.clone();
+        let until = asked_at + LEASE;
         if self.tenure.take_if(|tenure| tenure.until <= asked_at).is_some() {
             warn!(%address, "no leader has renewed the lease of the floating address");
         }
@@ -125,7 +127,8 @@ impl Floating {
             let command = skep_io::task::spawn(repeat_command(ordered.clone(), report));
             Tenure { grant, until, problem, _command: AbortOnDropHandle::new(command) }
         });
-        (tenure.grant, tenure.until) = (grant, until);
+        tenure.grant = grant;
+        tenure.until = until;
         true
     }
 
@@ -142,7 +145,7 @@ impl Floating {
 
     /// All managers are asked at once, so that one that does not answer costs no time.
     async fn ask(&mut self, request: LeaseRequest) -> anyhow::Result<Option<u64>> {
-        let managers = Vec::from_iter(self.session.borrow().managers.iter().map(|manager| manager.address));
+        let managers: Vec<_> = self.session.borrow().managers.iter().map(|manager| manager.address).collect();
         self.channels.retain(|address, _| managers.contains(address));
         let mut calls = JoinSet::new();
         for address in managers {

@@ -46,7 +46,8 @@ pub(crate) struct NodeGateway {
 
 impl NodeGateway {
     pub fn new(config: &Config, network: Arc<ClusterNetwork>) -> Self {
-        let (dir, cgroup_parent) = (config.root.join("gateway"), config.cgroup_parent.clone());
+        let dir = config.root.join("gateway");
+        let cgroup_parent = config.cgroup_parent.clone();
         // Any other file is another build, whose fixes of HTTP and TLS must take effect.
         let program = fs::metadata("/proc/self/exe").map(|file| format!("{:x}.{:x}", file.ino(), file.mtime()));
         let logs = dir.clone();
@@ -82,8 +83,8 @@ impl Gateway for NodeGateway {
     async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let applied = self.client.apply(orders, view).await;
         // A port that another program has is not opened for it.
-        let ports =
-            Vec::from_iter(orders.settings.iter().flat_map(|settings| [settings.http_port, settings.https_port]));
+        let ports: Vec<_> =
+            orders.settings.iter().flat_map(|settings| [settings.http_port, settings.https_port]).collect();
         if applied.is_ok() && ports != self.ports {
             self.ports.clone_from(&ports);
             self.network.layer().open_ports(ports).await;

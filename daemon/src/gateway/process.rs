@@ -57,7 +57,8 @@ fn confine(root: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(root)?;
     process::chroot(root)?;
     process::chdir("/")?;
-    let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
+    let user = Uid::from_raw(USER);
+    let group = Gid::from_raw(USER);
     thread::set_thread_groups(&[])?;
     thread::set_thread_res_gid(group, group, group)?;
     thread::set_thread_res_uid(user, user, user)?;

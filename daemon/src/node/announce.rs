@@ -46,7 +46,9 @@ pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDe
             // Until it is reported, a new volume counts as shared storage, and the tasks of a moved one are down.
             () = services.volumes.changed(), if !has_just_changed => changed_at = Some(Instant::now()),
         }
-        let (pinned, local, plugins) = (services.pinned_volumes(), services.local_volumes(), services.plugins());
+        let pinned = services.pinned_volumes();
+        let local = services.local_volumes();
+        let plugins = services.plugins();
         // A volume that has had content is not read again.
         let unfilled: Vec<String> = {
             let known = describe.borrow();
@@ -72,7 +74,10 @@ pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDe
             let NodeDescription { volumes, local_volumes, empty_volumes, plugins: known_plugins, .. } = description;
             let differs =
                 (&*volumes, &*local_volumes, &*empty_volumes, &*known_plugins) != (&pinned, &local, &empty, &plugins);
-            (*volumes, *local_volumes, *empty_volumes, *known_plugins) = (pinned, local, empty, plugins);
+            *volumes = pinned;
+            *local_volumes = local;
+            *empty_volumes = empty;
+            *known_plugins = plugins;
             differs || has_other_labels
         });
     }
@@ -103,7 +108,8 @@ pub async fn health(
     stop: CancellationToken,
 ) {
     let kernel = skep_io::task::spawn_blocking(host::kernel).await.unwrap_or_default();
-    let (mut interval, mut credentials) = (tokio::time::interval(HEALTH_INTERVAL), live.subscribe());
+    let mut interval = tokio::time::interval(HEALTH_INTERVAL);
+    let mut credentials = live.subscribe();
     let mut flushes = Flushes::new(services.config.root.clone());
     let mut blamed = (Vec::new(), Instant::now());
     loop {
@@ -117,7 +123,8 @@ pub async fn health(
         let checked = skep_io::task::spawn_blocking(move || engine.check_resources());
         let host::Resources { checks: resources, culprits, is_disk_full: disk_full } =
             checked.await.unwrap_or_default();
-        let (flush, validity) = (flushes.check().await, live.current().validity);
+        let flush = flushes.check().await;
+        let validity = live.current().validity;
         let checks = kernel.iter().cloned().chain(resources).chain([flush, judge_certificate(validity, live.now())]);
         let problems = checks.filter_map(NodeProblem::of).chain(paths.borrow().clone()).collect();
         let found =
@@ -135,7 +142,8 @@ pub async fn health(
 
 /// A certificate is renewed when 40 to 50 % of its life are left, so with much less the renewal fails.
 fn judge_certificate(validity: Validity, now: Timestamp) -> Check {
-    let (left, half) = (validity.not_after.since(now), validity.not_after.since(validity.half_life()));
+    let left = validity.not_after.since(now);
+    let half = validity.not_after.since(validity.half_life());
     let seen = format!("its certificate ends in {} hours, and was not renewed", left.as_secs() / 3600);
     let advice = "read why in its log (journalctl -u skep -g certificate); its clock and disk must be in order";
     match left {

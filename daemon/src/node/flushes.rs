@@ -39,7 +39,8 @@ impl Flushes {
             self.slow = (if took < SLOW { 0 } else { self.slow.0.saturating_add(1) }, took);
         }
         if self.running.is_none() && (self.slow.0 > 0 || self.began.elapsed() >= INTERVAL) {
-            let (root, began) = (self.root.clone(), Instant::now());
+            let root = self.root.clone();
+            let began = Instant::now();
             self.began = began;
             // A disk that is full or broken is another check's finding.
             let flush = move || flush(&root).map_or(Duration::ZERO, |()| began.elapsed());

@@ -41,17 +41,19 @@ impl NodeSwarm {
         let mut last_check = None;
         let mut failed = None;
         let links = LinkMonitor::open();
-        let (mut pause, mut fresh_for) = (CHECK_INTERVAL, IDLE_INTERVAL);
+        let mut pause = CHECK_INTERVAL;
+        let mut fresh_for = IDLE_INTERVAL;
         loop {
             tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
-                () = links.changed(), if pause == IDLE_INTERVAL => {
-                    (pause, fresh_for) = (CHECK_INTERVAL, IDLE_INTERVAL);
-                    continue;
-                }
-                () = self.entered.notified() => fresh_for = IDLE_INTERVAL,
-            }
+                            () = stop.cancelled() => return,
+                            () = tokio::time::sleep(pause) => {}
+                            () = links.changed(), if pause == IDLE_INTERVAL => {
+                                pause = CHECK_INTERVAL;
+            fresh_for = IDLE_INTERVAL;
+                                continue;
+                            }
+                            () = self.entered.notified() => fresh_for = IDLE_INTERVAL,
+                        }
             if let Some(Failed(unlock)) = failed.take() {
                 failed = self.retry(unlock, &stop).await.err();
             }
@@ -64,7 +66,8 @@ impl NodeSwarm {
             if before == AddressChange::Unchanged && !is_gone(&saved) && last_check.is_some_and(is_fresh) {
                 continue;
             }
-            (last_check, fresh_for) = (Some((known, Instant::now())), QUIET_INTERVAL);
+            last_check = Some((known, Instant::now()));
+            fresh_for = QUIET_INTERVAL;
             let now = address_change::detect(&saved, &self.host.addresses().0, &self.configured());
             match &now {
                 AddressChange::Unchanged => {}
@@ -103,7 +106,8 @@ impl NodeSwarm {
         else {
             return Ok(());
         };
-        let (from, to) = ((old.advertise.ip(), old.data_path), (new.advertise.ip(), new.data_path));
+        let from = (old.advertise.ip(), old.data_path);
+        let to = (new.advertise.ip(), new.data_path);
         tracing::warn!(
             advertise.old = %from.0, advertise.new = %to.0, data_path.old = %from.1, data_path.new = %to.1,
             "the host has a new address: this node switches to it"

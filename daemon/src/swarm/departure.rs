@@ -20,14 +20,16 @@ const POLL: Duration = Duration::from_millis(50);
 /// Returns when nothing is left to wait for, when the managers cannot do anything, or at the deadline.
 pub async fn announce(departure: Departure, describe: &watch::Sender<NodeDescription>, managers: &Managers) {
     describe.send_modify(|description| description.departure = Some(departure));
-    let (began, mut pending) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut pending = Vec::new();
     let mut deadline = began + if departure == Departure::Shutdown { RECORD.0 } else { RECORD.1 };
     while Instant::now() < deadline {
         sleep(if pending.is_empty() { POLL } else { 5 * POLL }).await;
         let asking = managers.request(|manager| async { VolumesClient::new(manager).depart(DepartRequest {}).await });
         match timeout_at(deadline, asking).await {
             Ok(Ok(Some(answer))) if answer.get_ref().is_recorded => {
-                (pending, deadline) = (answer.into_inner().pending, began + DRAIN);
+                pending = answer.into_inner().pending;
+                deadline = began + DRAIN;
                 if pending.is_empty() {
                     return;
                 }

@@ -65,7 +65,8 @@ impl ManagerRole {
         host: Arc<dyn Host>,
         saved: SavedMembership,
     ) -> Self {
-        let (saved, manager) = (Mutex::new(saved), ArcSwapOption::empty());
+        let saved = Mutex::new(saved);
+        let manager = ArcSwapOption::empty();
         Self {
             root: root.to_owned(),
             connector,
@@ -199,7 +200,8 @@ impl ManagerRole {
 
     /// Restarts a manager whose log could not be written, from what is on disk: all writes that it acknowledged.
     async fn restart(&self, manager: Arc<Manager>) -> anyhow::Result<()> {
-        let (number, reason) = (manager.raft_id(), manager.disk_failure().unwrap_or_default());
+        let number = manager.raft_id();
+        let reason = manager.disk_failure().unwrap_or_default();
         tracing::error!(reason, "cannot write the Raft log; the manager restarts shortly");
         self.failure.store(Some(Arc::new(format!("it cannot write its log: {reason}"))));
         drop(manager);
@@ -284,7 +286,8 @@ impl ManagerRole {
     /// Issues this manager a certificate with the root key in its own state, if its present one is not valid now. After
     /// all managers were off for long, they could not otherwise connect to elect the leader that renews certificates.
     fn replace_invalid_certificate(&self, manager: &Manager) -> anyhow::Result<()> {
-        let (live, now) = (self.connector.live(), self.connector.live().now());
+        let live = self.connector.live();
+        let now = self.connector.live().now();
         let Some(cluster) = manager.cluster().filter(|_| !live.current().validity.contains(now)) else { return Ok(()) };
         let new = ca::manager_credentials(&cluster, Some(live.identity().node), now, &mut rand::rng())?;
         self.disk.save(&new)?;

@@ -135,7 +135,8 @@ impl Member {
         let floating = Floating::new(connector.clone(), session.clone(), Arc::clone(agent.desired()));
         parts.spawn(erase(floating.run(stop.clone())));
         parts.spawn(erase(announce_trust(connector.live().clone(), describe.clone(), stop.clone())));
-        let (live, data_path) = (connector.live().clone(), saved.data_path);
+        let live = connector.live().clone();
+        let data_path = saved.data_path;
         let inlet = role.inlet();
         let membership = Membership {
             live,
@@ -330,10 +331,11 @@ fn seeds(saved: &SavedMembership) -> Vec<SocketAddr> {
 /// The managers that the agent knows, without this node's own.
 fn other_managers(own: NodeId, agent: &Agent) -> impl Fn() -> Vec<KnownManager> + use<> {
     // Weak, since connectors outlive the membership, and the agent's database must not.
-    let (session, desired) = (agent.status(), Arc::downgrade(agent.desired()));
+    let session = agent.status();
+    let desired = Arc::downgrade(agent.desired());
     move || {
         let view = desired.upgrade().map(|desired| desired.view()).unwrap_or_default();
-        let others = Vec::from_iter(session.borrow().managers.iter().filter(|manager| manager.node != own).cloned());
+        let others: Vec<_> = session.borrow().managers.iter().filter(|manager| manager.node != own).cloned().collect();
         let index = |node| view.peers.get(&node).map(|peer| peer.index);
         others.iter().map(|manager| KnownManager { address: manager.address, index: index(manager.node) }).collect()
     }
@@ -366,7 +368,8 @@ fn start_agent(
     };
     let mut agent = Agent::start(node, seeds(saved), state, deps, stop);
     agent.keep_gateway(gateway, Arc::clone(&executor), describe.clone());
-    let (orders, leader) = (agent.desired().volumes(), Arc::new(LeaseClient::new(connector.clone(), agent.status())));
+    let orders = agent.desired().volumes();
+    let leader = Arc::new(LeaseClient::new(connector.clone(), agent.status()));
     let mover =
         Mover { store: volumes, executor: Arc::clone(&executor), orders: orders.clone(), describe: describe.clone() };
     let leases = Remembered::load(root.join("state").join("leases"), commits);

@@ -116,7 +116,9 @@ impl NodeSwarm {
 
     async fn resume_or_record(&self) {
         let text = self.try_resume(None).await.err().map(|error| Arc::new(skep_proto::chain(error.as_ref())));
-        if let Some(error) = text.as_ref().filter(|_| text != self.error.load_full()) {
+        if let Some(error) = text.as_ref()
+            && text != self.error.load_full()
+        {
             tracing::error!(%error, "the node cannot go on in its cluster, and tries again");
         }
         self.error.store(text);
@@ -351,7 +353,8 @@ impl NodeSwarm {
         unlock: Option<UnlockKey>,
     ) -> anyhow::Result<NodeId> {
         let credentials = self.disk.load()?.context("the node's certificate is missing")?;
-        let (dir, new) = (self.config.root.join("raft"), self.config.root.join("raft.new"));
+        let dir = self.config.root.join("raft");
+        let new = self.config.root.join("raft.new");
         manager_role::remove_dir(&new)?;
         let identity = credentials.identity;
         let config = skep_manager::Config {

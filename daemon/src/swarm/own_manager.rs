@@ -51,7 +51,8 @@ mod tests {
         let mut listener = dialer.inlet.listen(Box::new(TcpAcceptor(tcp)));
         for to in [own, outside] {
             let (dialled, accepted) = tokio::join!(dialer.dial(to), listener.accept());
-            let (mut client, (mut server, from)) = (dialled.unwrap(), accepted.unwrap());
+            let mut client = dialled.unwrap();
+            let (mut server, from) = accepted.unwrap();
             client.write_all(b"hello").await.unwrap();
             let mut read = [0; 5];
             server.read_exact(&mut read).await.unwrap();

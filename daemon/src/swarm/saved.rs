@@ -48,7 +48,9 @@ impl SavedMembership {
         raft_id: Option<u64>,
         managers: Vec<SocketAddr>,
     ) -> Self {
-        let (advertise_link, data_path_link, lost_addresses) = (None, None, Vec::new());
+        let advertise_link = None;
+        let data_path_link = None;
+        let lost_addresses = Vec::new();
         Self {
             format: FORMAT,
             listen,

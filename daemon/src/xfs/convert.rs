@@ -173,13 +173,15 @@ struct Transfer {
 
 impl Transfer {
     fn open(from: &Path, to: &Path) -> anyhow::Result<Self> {
-        let (replica, mut inventory) = (Replica::open(to, &Progress::default())?, Vec::new());
+        let replica = Replica::open(to, &Progress::default())?;
+        let mut inventory = Vec::new();
         replica.describe(&mut inventory)?;
         Ok(Self { source: Source::open(from, &mut inventory.as_slice())?, replica })
     }
 
     fn pass(&mut self, kind: Pass) -> anyhow::Result<()> {
-        let (Self { source, replica }, (mut near, mut far)) = (self, UnixStream::pair()?);
+        let Self { source, replica } = self;
+        let (mut near, mut far) = UnixStream::pair()?;
         let results = std::thread::scope(|scope| {
             let sender = scope.spawn(move || source.pass(kind, &mut near, &Progress::default()));
             let received = replica.apply(&mut far, &Progress::default());

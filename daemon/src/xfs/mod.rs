@@ -39,7 +39,8 @@ struct Paths {
 /// When the folder of the volumes may not have the node's data. The daemon must not start then.
 pub fn mount(root: &Path) -> anyhow::Result<()> {
     let paths = Paths::of(root);
-    let (volumes, image) = (paths.volumes.display(), paths.image.display());
+    let volumes = paths.volumes.display();
+    let image = paths.image.display();
     if !paths.is_unmounted()? {
         ensure!(
             !paths.image.try_exists()? || is_mount_point(&paths.volumes)?,

@@ -64,7 +64,9 @@ impl RecoveryPassword {
             .expand(&[b"repository ", repository.as_bytes()], Length(derived.len()))
             .and_then(|output| output.fill(&mut derived))
             .expect("HKDF yields up to 255 digests");
-        let (master, salt, nonce) = (&derived[..64], &derived[64..128], &derived[128..]);
+        let master = &derived[..64];
+        let salt = &derived[64..128];
+        let nonce = &derived[128..];
         let [encrypt, k, r] = [&master[..32], &master[32..48], &master[48..]].map(|part| STANDARD.encode(part));
         let master = format!(r#"{{"mac":{{"k":"{k}","r":"{r}"}},"encrypt":"{encrypt}"}}"#);
 
@@ -74,7 +76,8 @@ impl RecoveryPassword {
         // The salt differs for each repository, so this key encrypts no other message.
         let sealed = Aes256CtrPoly1305Aes::new(&wrapping).encrypt(nonce.into(), master.as_bytes());
         let data = STANDARD.encode([nonce, &sealed.expect("the message is short")].concat());
-        let (salt, n) = (STANDARD.encode(salt), 1 << SCRYPT_LOG_N);
+        let salt = STANDARD.encode(salt);
+        let n = 1 << SCRYPT_LOG_N;
         let kdf = format!(r#""kdf":"scrypt","N":{n},"r":{SCRYPT_R},"p":{SCRYPT_P},"salt":"{salt}""#);
         let file = format!(r#"{{"username":"skep","hostname":"skep",{kdf},"data":"{data}"}}"#);
         RepositoryKey { master: Confidential(master), file }

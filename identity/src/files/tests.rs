@@ -17,13 +17,15 @@ fn write(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
 #[test]
 fn an_error_names_the_file_and_what_is_wrong_with_it() {
     let dir = tempfile::tempdir().unwrap();
-    let ((cert, key), (_, other)) = (write(dir.path(), "a"), write(dir.path(), "b"));
+    let (cert, key) = write(dir.path(), "a");
+    let (_, other) = write(dir.path(), "b");
     let config = |ca: Option<&Path>, cert: &Path, key: &Path| {
         let files = ServerFiles { ca: ca.map(Path::to_owned), cert: cert.to_owned(), key: key.to_owned() };
         server_config(&files).map(drop).map_err(|error| error.to_string())
     };
     config(Some(&cert), &cert, &key).unwrap();
-    let (missing, text) = (dir.path().join("missing.pem"), dir.path().join("text.pem"));
+    let missing = dir.path().join("missing.pem");
+    let text = dir.path().join("text.pem");
     std::fs::write(&text, "no PEM").unwrap();
     for (result, said) in [
         (config(None, &cert, &other), "does not belong to the certificate in"),

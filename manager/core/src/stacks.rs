@@ -82,7 +82,8 @@ async fn report(executor: &mut impl Executor, failures: Vec<Failure>) {
 /// Executes a plan. If no step succeeds, it fails with the refusals that are not transient.
 async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Vec<Failure>> {
     let StackPlan { actions, resolve, .. } = plan;
-    let (mut has_progress, mut failures) = (false, Vec::new());
+    let mut has_progress = false;
+    let mut failures = Vec::new();
     let mut actions = actions.into_iter().peekable();
     while let Some(first) = actions.next() {
         let mut together = vec![first];

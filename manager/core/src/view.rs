@@ -234,7 +234,7 @@ pub fn task_counts(service: &Service, state: &State) -> TaskCounts {
     let rows = state.services().reference(service.id).filter(|_| may_have_lost).into_iter();
     let rows = rows.flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
     let is_lost = |row: &&TaskRow| row.is_live() && !row.is_step() && must_move(state, row) == Some(MustMove::Lost);
-    let lost = Vec::from_iter(rows.filter(is_lost));
+    let lost: Vec<_> = rows.filter(is_lost).into_iter().collect();
     let restarting = if service.spec.task.restarts_in_place { state.services().reference(service.id) } else { None };
     let idle = restarting.into_iter().flat_map(|service| state.rows_of_service(service)).filter(|(handle, row)| {
         row.is_running() && in_place::has_no_process(state, *handle) && !(may_have_lost && is_lost(row))
@@ -264,7 +264,8 @@ mod tests {
 
     #[test]
     fn time_passes_without_entries_and_never_goes_back() {
-        let (state, day) = (State::default(), Duration::from_hours(24));
+        let state = State::default();
+        let day = Duration::from_hours(24);
         let later = state.at(state.now().after(day), state.now().after(day));
         assert_eq!((later.now().since(state.now()), later.ahead()), (day, Duration::ZERO));
         let set_back = View(Arc::new(later.at(state.now(), state.now())));

@@ -37,7 +37,8 @@ pub enum Refusal {
 pub fn role_of_token(token: &str, cluster: &ClusterCa) -> Result<NodeRole, Refusal> {
     let token: JoinToken = token.parse().map_err(|_| Refusal::NotAToken)?;
     let valid = |text: &str| text.parse::<JoinToken>().ok();
-    let (worker, manager) = (valid(&cluster.tokens.worker), valid(&cluster.tokens.manager));
+    let worker = valid(&cluster.tokens.worker);
+    let manager = valid(&cluster.tokens.manager);
     // Both are always compared, so that the response time does not reveal which one matches.
     let is_worker = worker.is_some_and(|t| t.same_secret(&token));
     let is_manager = manager.is_some_and(|t| t.same_secret(&token));
@@ -55,7 +56,8 @@ pub fn role_of_token(token: &str, cluster: &ClusterCa) -> Result<NodeRole, Refus
 /// # Errors
 /// [`Refusal::ClockSkew`].
 pub fn check_clock(node: Timestamp, own: Timestamp) -> Result<(), Refusal> {
-    let (ahead, behind) = (node.since(own), own.since(node));
+    let ahead = node.since(own);
+    let behind = own.since(node);
     if ahead > MAX_CLOCK_SKEW {
         return Err(Refusal::ClockSkew { difference: ahead, direction: "ahead of" });
     }

@@ -37,7 +37,8 @@ fn finished(state: &State) -> Option<Cluster> {
     if state.nodes().values().any(|node| node.description.trust != wanted) {
         return None;
     }
-    let (root_ca, join_tokens) = (rotation.root, rotation.join_tokens);
+    let root_ca = rotation.root;
+    let join_tokens = rotation.join_tokens;
     Some(Cluster { root_ca, join_tokens, rotation: None, ..(**cluster).clone() })
 }
 
@@ -65,7 +66,8 @@ mod tests {
     #[test]
     fn the_old_root_is_removed_when_the_last_node_has_renewed() {
         let mut world = World::new();
-        let (one, two) = (world.add_node("n1", |_| {}), world.add_node("n2", |_| {}));
+        let one = world.add_node("n1", |_| {});
+        let two = world.add_node("n2", |_| {});
         rotating(&mut world);
         let rotation = world.view().cluster().unwrap().rotation.clone().unwrap();
         renew(&mut world, one);
@@ -78,7 +80,8 @@ mod tests {
     #[test]
     fn the_rotation_does_not_wait_for_a_removed_node() {
         let mut world = World::new();
-        let (one, two) = (world.add_node("n1", |_| {}), world.add_node("n2", |_| {}));
+        let one = world.add_node("n1", |_| {});
+        let two = world.add_node("n2", |_| {});
         rotating(&mut world);
         renew(&mut world, one);
         let record = world.view().nodes().get(two).unwrap().clone();

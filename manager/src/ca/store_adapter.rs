@@ -115,7 +115,8 @@ pub async fn refuse_removed(store: Arc<Store>, revoked: Revoked, stop: Cancellat
     revoked.replace(known.removed_nodes());
     while let Some(state) = next(&mut watch, &stop).await {
         if !state.same_removed_nodes(&known) {
-            let (before, now) = (known.removed_nodes(), state.removed_nodes());
+            let before = known.removed_nodes();
+            let now = state.removed_nodes();
             for gone in now.difference(&before) {
                 tracing::info!(node.id = %gone, "node was removed: its certificate is refused from now on");
             }

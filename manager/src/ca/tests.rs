@@ -142,7 +142,8 @@ async fn the_token_determines_the_role_and_the_key_the_id() {
 async fn a_repeated_join_returns_the_same_node() {
     let w = world();
     let request = w.request(NodeRole::Worker);
-    let (first, second) = (w.join(&request).await.unwrap(), w.join(&request).await.unwrap());
+    let first = w.join(&request).await.unwrap();
+    let second = w.join(&request).await.unwrap();
     assert_eq!(first.identity, second.identity);
     assert_eq!(w.store.nodes.lock().len(), 2);
 }
@@ -150,7 +151,8 @@ async fn a_repeated_join_returns_the_same_node() {
 #[tokio::test]
 async fn a_manager_of_another_cluster_never_receives_the_token() {
     let net = MemoryNet::default();
-    let (ours, other) = (World::new(1, &net, "10.0.0.1:2377"), World::new(2, &net, "10.0.0.9:2377"));
+    let ours = World::new(1, &net, "10.0.0.1:2377");
+    let other = World::new(2, &net, "10.0.0.9:2377");
     let request = ours.request(NodeRole::Worker);
     let error = join(other.address, &request, net.dialer("10.0.0.2"), ours.clock.reader()).await.unwrap_err();
     assert!(matches!(error, JoinError::WrongCluster { expected, .. } if expected == request.token.root));
@@ -352,7 +354,8 @@ async fn only_the_latest_certificate_of_a_member_is_renewed_after_it_has_expired
     w.store.nodes.lock().remove(&removed.live().identity().node);
     w.clock.advance(LIFE + DAY);
     // The manager has issued itself a new one.
-    let (own, key) = (w.manager.identity(), NodeKey::generate().unwrap());
+    let own = w.manager.identity();
+    let key = NodeKey::generate().unwrap();
     let csr = root::Request::read(&key.request().unwrap()).unwrap();
     let signer = Signer::new(own.cluster, &w.store.cluster.lock().root).unwrap();
     let issued = signer.issue(csr, own.node, own.role, START.after(LIFE + DAY), LIFE, [2; 16]).unwrap();
@@ -448,7 +451,8 @@ async fn an_expired_certificate_is_refused_on_both_sides() {
 #[tokio::test]
 async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let net = MemoryNet::default();
-    let (ours, other) = (World::new(1, &net, "10.0.0.1:2377"), World::new(2, &net, "10.0.0.9:2377"));
+    let ours = World::new(1, &net, "10.0.0.1:2377");
+    let other = World::new(2, &net, "10.0.0.9:2377");
     let connector = ours.joined(NodeRole::Manager).await;
     assert!(connector.connect(other.address, Expect::Role(NodeRole::Manager)).await.is_err());
     // A client that accepts any server presents its certificate, which the server refuses.

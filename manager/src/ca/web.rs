@@ -96,8 +96,8 @@ mod tests {
         trusted.add(pem::certificates(roots).unwrap()[0].clone()).unwrap();
         let provider = skep_io::tls::provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(trusted.into(), provider).build().unwrap();
-        let (name, now) =
-            (ServerName::try_from(name).unwrap(), UnixTime::since_unix_epoch(Duration::from_millis(NOW.0)));
+        let name = ServerName::try_from(name).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(NOW.0));
         verifier.verify_server_cert(&certificate.chain[0], &certificate.chain[1..], &name, &[], now).is_ok()
     }
 

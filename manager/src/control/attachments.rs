@@ -198,7 +198,8 @@ impl Control {
         if !state.attached(task.handle()).is_some_and(has_others) {
             return Ok(());
         }
-        let (name, aliases) = (request.name.clone(), request.aliases.clone());
+        let name = request.name.clone();
+        let aliases = request.aliases.clone();
         let change = Change::RenameAttached { task, name, aliases };
         match self.parts.proposer.propose(Group::of(change)).await.map_err(from_proposal)? {
             Outcome::Applied { .. } => Ok(()),

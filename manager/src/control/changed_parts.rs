@@ -5,9 +5,11 @@ use skep_proto::model::container::ContainerSpec;
 
 /// Image and number of replicas are left out: events have their values.
 pub fn changed_parts(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let (old_task, new_task) = (&old.task, &new.task);
+    let old_task = &old.task;
+    let new_task = &new.task;
     let of_containers = |part: fn(&ContainerSpec, &ContainerSpec) -> bool| {
-        let (old, new) = (&old_task.containers, &new_task.containers);
+        let old = &old_task.containers;
+        let new = &new_task.containers;
         old.len() != new.len() || old.iter().zip(new).any(|(old, new)| part(old, new))
     };
     let command = |old: &ContainerSpec, new: &ContainerSpec| (&old.command, &old.args) != (&new.command, &new.args);

@@ -17,11 +17,12 @@ use crate::store::{Change, State};
 impl Control {
     pub(super) async fn configs(&self, filter: &ObjectFilter) -> Result<Vec<Arc<Config>>, ControlError> {
         let stack = filter.labels.iter().find_map(|label| label.strip_prefix(STACK_LABEL)?.strip_prefix('='));
-        let (state, stack) = (self.read().await?, stack.map(str::to_owned));
+        let state = self.read().await?;
+        let stack = stack.map(str::to_owned);
         let shown = self.search(&state, move |view| ShownConfig::all(view, stack.as_deref())).await?;
         let all = state.configs().values().cloned().chain(shown.into_iter().map(|one| one.config));
         let matching = all.filter(|c| lookup::matches(filter, &c.id, &c.spec.annotations));
-        Ok(BTreeMap::from_iter(matching.map(|c| (c.id, c))).into_values().collect())
+        Ok(matching.map(|c| (c.id, c)).into_iter().collect::<BTreeMap<_, _>>().into_values().collect())
     }
 
     pub(super) async fn config(&self, reference: &str) -> Result<Arc<Config>, ControlError> {
@@ -87,7 +88,8 @@ impl Control {
     }
 
     async fn shown(&self, state: &Arc<State>, reference: &str) -> Result<ShownConfig, ControlError> {
-        let (own, reference) = (reference.to_owned(), reference.to_owned());
+        let own = reference.to_owned();
+        let reference = reference.to_owned();
         let mut found = self.search(state, move |view| ShownConfig::find(view, &own)).await?;
         match found.len() {
             1 if !reference.is_empty() => Ok(found.remove(0)),

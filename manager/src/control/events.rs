@@ -102,7 +102,8 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
             (EventKind::Config, change.action(), change.attributes(name, |_, _| Vec::new()), shown(&change), true)
         }
         Kind::ClusterVolume => {
-            let (old, new) = (old.volumes().by_raw_id(id)?, new.volumes().by_raw_id(id)?);
+            let old = old.volumes().by_raw_id(id)?;
+            let new = new.volumes().by_raw_id(id)?;
             let recovery = old.recovery.as_ref().filter(|_| new.recovery.is_none() && old.owner != new.owner)?;
             let attributes = [("node.old", &old.owner_name), ("node.new", &new.owner_name)];
             let attributes = attributes.map(|(key, node)| (key.to_owned(), node.clone())).into();
@@ -297,7 +298,8 @@ mod tests {
         let scaled = attributes(&[("name", "web"), ("replicas.old", "1"), ("replicas.new", "3")]);
         assert_eq!(events_since(&world, &before), [("service".into(), "update".into(), scaled)]);
 
-        let (before, node) = (world.view(), world.view().nodes().values().next().unwrap().id);
+        let before = world.view();
+        let node = world.view().nodes().values().next().unwrap().id;
         world.update_node(node, |n| n.spec.availability = Availability::Drain);
         let drained = attributes(&[("name", "n1"), ("availability.old", "active"), ("availability.new", "drain")]);
         assert_eq!(events_since(&world, &before), [("node".into(), "update".into(), drained)]);

@@ -31,14 +31,16 @@ impl FloatingService {
 #[tonic::async_trait]
 impl Floating for FloatingService {
     async fn lease(&self, request: Request<LeaseRequest>) -> Result<Response<LeaseResponse>, Status> {
-        let (node, parts) = (caller(&request)?.to_string(), &self.control.parts);
+        let node = caller(&request)?.to_string();
+        let parts = &self.control.parts;
         let LeaseRequest { address, can_hold, problem, released } = request.into_inner();
         let not_leader = || Status::unavailable("this manager does not lead");
         let term = parts.raft.term_led().ok_or_else(not_leader)?;
         // A majority confirms the leadership, so any later term begins after the node has asked.
         self.control.read().await.map_err(unavailable)?;
         let mut memory = self.lease.lock().await;
-        let (state, now) = (parts.store.view(), Instant::now().into_std());
+        let state = parts.store.view();
+        let now = Instant::now().into_std();
         if parts.raft.term_led() != Some(term) {
             return Err(not_leader());
         }
@@ -49,11 +51,13 @@ impl Floating for FloatingService {
         let stored: WayIn = read(&state, &WayIn::path()).map_err(unavailable)?;
         memory.take_if(|lease| lease.term != term);
         let lease = memory.get_or_insert_with(|| Lease::new(term, stored.holder.clone(), now));
-        let (is_fit, grant) = (stored.gateways.answering.contains(&node), rand::random());
+        let is_fit = stored.gateways.answering.contains(&node);
+        let grant = rand::random();
         let is_granted = lease.claim(&Claim { node: &node, can_hold, is_fit, released }, grant, now);
         let mut next = stored.clone();
         if is_granted {
-            (next.holder, next.term) = (Some(node.clone()), term);
+            next.holder = Some(node.clone());
+            next.term = term;
         }
         next.floating_problems.insert(node, clip(&problem).to_owned());
         next.floating_problems.retain(|node, problem| !problem.is_empty() && stored.gateways.answering.contains(node));

@@ -28,7 +28,8 @@ impl Control {
         let node = find(&state, reference)?;
         self.readings.nodes.note([&node]);
         let statuses: BTreeMap<NodeId, ManagerStatus> = self.parts.membership.statuses().await;
-        let (manager, tls) = (statuses.get(&node.id).copied(), tls(&state, &node));
+        let manager = statuses.get(&node.id).copied();
+        let tls = tls(&state, &node);
         Ok(NodeStatus { manager, tls, node: reachability::with_reachability(&node, &state) })
     }
 

@@ -140,7 +140,8 @@ impl Protect for Control {
 impl Control {
     /// The successor is tried under the name that no schedule uses.
     async fn replace_target(&self, state: &State, new: NewTarget) -> Result<Confidential, ControlError> {
-        let (name, retired) = (new.name.clone(), new.retire_as.clone());
+        let name = new.name.clone();
+        let retired = new.retire_as.clone();
         let successor = NewTarget { name: retired.clone(), retire_as: String::new(), ..new };
         retirement::check_successor(state, &name, &retired).map_err(to_control_error)?;
         retirement::check_apart(state, &describe(state, &successor)?).map_err(to_control_error)?;

@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn nodes_without_a_common_ip_version_are_named() {
         let mut world = World::new();
-        let (four, six): (IpAddr, IpAddr) = ("192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap());
+        let four: IpAddr = "192.0.2.1".parse().unwrap();
+        let six: IpAddr = "2001:db8::1".parse().unwrap();
         let a = world.add_node("a", |node| node.description.data_path = vec![four]);
         let both = world.add_node("both", |node| node.description.data_path = vec![four, six]);
         let message = |world: &World, id| {
@@ -69,7 +70,10 @@ mod tests {
             world.add_node(name, |node| node.description.data_path = vec![six]);
         }
         assert!(message(&world, a).contains("that of s1, s2, s3 and 2 more: "));
-        world.update_node(a, |node| (node.state, node.message) = (NodeState::Down, "heartbeat failure".into()));
+        world.update_node(a, |node| {
+            node.state = NodeState::Down;
+            node.message = "heartbeat failure".into();
+        });
         assert_eq!((message(&world, a).as_str(), message(&world, s).as_str()), ("heartbeat failure", ""));
     }
 }

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn a_reading_does_not_keep_its_object_in_memory() {
-        let (readings, read) = (readings(), service(4, 1));
+        let readings = readings();
+        let read = service(4, 1);
         readings.note([&read]);
         assert_eq!(Arc::strong_count(&read), 1);
     }

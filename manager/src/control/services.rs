@@ -131,13 +131,13 @@ mod tests {
         let mut world = World::new().nodes(3);
         let id = world.add_service("agent", ServiceMode::Global, |_| {});
         world.settle();
-        let nodes = Vec::from_iter(world.running(id).iter().filter_map(|task| task.node));
+        let nodes: Vec<_> = world.running(id).iter().filter_map(|task| task.node).collect();
         let counts = nodes.into_iter().map(|node| {
             world.update_node(node, |node| node.state = skep_proto::model::NodeState::Down);
             world.settle();
             let status = status_of(world.view().services().get(id).unwrap(), &world.view());
             (status.running, status.desired)
         });
-        assert_eq!(Vec::from_iter(counts), [(2, 2), (1, 1), (0, 3)]);
+        assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(2, 2), (1, 1), (0, 3)]);
     }
 }

@@ -75,12 +75,15 @@ impl Control {
 
     /// Makes a backup, and records the result. `asked` is the target of a request, which is empty for the usual one.
     pub(super) async fn save_state(&self, asked: Option<&str>) -> Result<SavedBackup, ControlError> {
-        let (state, requested) = (self.read().await?, asked.is_some());
+        let state = self.read().await?;
+        let requested = asked.is_some();
         let StateBackups { target: usual, keep, history, .. } = settings(&state).cloned().unwrap_or_default();
         let target = asked.filter(|name| !name.is_empty()).unwrap_or(&usual);
         let lineage = state.cluster().filter(|_| !requested).map(|cluster| cluster.id.to_string()).unwrap_or_default();
         let sequence = (self.parts.clocks.cluster)().0.max(history.last.map_or(0, |last| last.sequence) + 1);
-        let (bytes, repositories, mut saved) = (self.backup().await?, &self.parts.repositories, None);
+        let bytes = self.backup().await?;
+        let repositories = &self.parts.repositories;
+        let mut saved = None;
         let run = async {
             let access = targets::access(&state, target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
             let backup = Backup { sequence, at: (self.parts.clocks.wall)(), lineage, ..Backup::default() };
@@ -92,7 +95,8 @@ impl Control {
         let result = run.await;
         if target == usual {
             self.change_state_backups(|_, settings| {
-                let (history, error) = (&mut settings.history, result.as_ref().err().map(String::as_str));
+                let history = &mut settings.history;
+                let error = result.as_ref().err().map(String::as_str);
                 history.conclude(saved.clone(), error, requested, (self.parts.clocks.cluster)());
                 history.decided_at =
                     history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clocks.cluster)() });
@@ -105,13 +109,15 @@ impl Control {
 
     /// Reads the whole repository if that is due, and records the result.
     async fn verify_state(&self) -> Result<(), ControlError> {
-        let (state, clock) = (self.read().await?, &self.parts.clocks.cluster);
+        let state = self.read().await?;
+        let clock = &self.parts.clocks.cluster;
         let is_due = |settings: &&StateBackups| settings.history.next_verification().is_some_and(|at| at <= clock());
         let Some(StateBackups { target, .. }) = settings(&state).filter(is_due) else { return Ok(()) };
         let access = targets::access(&state, target, STATE_REPOSITORY).map_err(to_control_error)?;
         let damage = self.parts.repositories.verify(&access).await.err().unwrap_or_default();
         self.change_state_backups(|_, settings| {
-            (settings.history.verified_at, settings.history.damage) = (clock(), clip(&damage).to_owned());
+            settings.history.verified_at = clock();
+            settings.history.damage = clip(&damage).to_owned();
             Ok(())
         })
         .await

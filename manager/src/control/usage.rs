@@ -35,7 +35,8 @@ fn usage(state: &State, network: NetworkId) -> NetworkUsage {
     let own = state.networks().reference(network);
     for (handle, row, attached) in state.attachments_of_containers().filter(|(.., a)| Some(a.network) == own) {
         let Some((addresses, host)) = location(state, handle, row, network, &mut nodes) else { continue };
-        let (name, container) = (attached.name.clone(), attached.container);
+        let name = attached.name.clone();
+        let container = attached.container;
         found.containers.push(EndpointUsage { name, container, addresses, host });
     }
     found.containers.sort_by(|a, b| a.name.cmp(&b.name));
@@ -51,7 +52,8 @@ fn tasks_of(state: &State, service: ServiceRef, network: NetworkId, nodes: &mut 
     for (handle, row) in state.rows_of_service(service) {
         let Some((addresses, host)) = location(state, handle, row, network, nodes) else { continue };
         let Some(task) = state.task_at(handle) else { continue };
-        let (name, container) = (task_name(&task), ContainerId::of_task(task.id, 0));
+        let name = task_name(&task);
+        let container = ContainerId::of_task(task.id, 0);
         tasks.push(EndpointUsage { name, container, addresses, host });
     }
     tasks

@@ -106,7 +106,8 @@ impl Volumes for VolumeService {
     }
 
     async fn lease(&self, request: Request<Names>) -> Result<Response<LeaseResponse>, Status> {
-        let (node, parts) = (caller(&request)?, &self.0.parts);
+        let node = caller(&request)?;
+        let parts = &self.0.parts;
         let not_leader = || Status::unavailable("this manager does not lead");
         let term = parts.raft.term_led().ok_or_else(not_leader)?;
         self.0.read().await.map_err(|_| not_leader())?;
@@ -121,7 +122,8 @@ impl Volumes for VolumeService {
     }
 
     async fn depart(&self, request: Request<DepartRequest>) -> Result<Response<DepartResponse>, Status> {
-        let (state, node) = (self.0.parts.store.view(), caller(&request)?);
+        let state = self.0.parts.store.view();
+        let node = caller(&request)?;
         let node = state.nodes().get(node).ok_or_else(|| Status::not_found("the cluster does not know this node"))?;
         let volumes =
             state.volumes().values().filter(|record| record.owner == node.id && last_round::is_pending(&state, record));

@@ -123,7 +123,8 @@ impl ClusterWatch for FakeWatch {
     async fn next(&mut self) -> Option<(Arc<dyn ClusterView>, Changes)> {
         let seen = self.seen;
         self.published.wait_for(|index| *index > seen).await.ok()?;
-        let (mut all, log) = (Touched::default(), self.log.lock());
+        let mut all = Touched::default();
+        let log = self.log.lock();
         for (view, touched) in log.iter().filter(|(view, _)| view.index > seen) {
             self.seen = view.index;
             all.tasks.extend(&touched.tasks);
@@ -260,7 +261,8 @@ impl FakeStore {
 
 fn touch(handle: u32, old: Option<TaskFacts>, new: Option<TaskFacts>) -> Touched {
     let service = new.as_ref().or(old.as_ref()).and_then(|task| task.service);
-    let (old_node, new_node) = (old.and_then(|task| task.node), new.and_then(|task| task.node));
+    let old_node = old.and_then(|task| task.node);
+    let new_node = new.and_then(|task| task.node);
     Touched { tasks: vec![TouchedTask { handle, service, old_node, new_node }], ..Touched::default() }
 }
 
@@ -285,7 +287,8 @@ impl ClusterStore for FakeStore {
             let handle = self.read().task(update.task).map(|task| task.handle);
             if let Some(handle) = handle {
                 self.change_task(handle, |task| {
-                    (task.state, task.mesh) = (update.status.state, update.mesh.or(task.mesh))
+                    task.state = update.status.state;
+                    task.mesh = update.mesh.or(task.mesh);
                 });
             }
         }

@@ -129,7 +129,8 @@ impl RelayRpc for RelayService {
         &self,
         request: Request<relay_wire::ReportRequest>,
     ) -> Result<Response<relay_wire::ReportResponse>, Status> {
-        let ((_, Identity { node, .. }), asked) = (caller(&request)?, request.into_inner());
+        let (_, Identity { node, .. }) = caller(&request)?;
+        let asked = request.into_inner();
         let report = self.0.report(node, asked.last, asked.leads).await.ok_or_else(not_serving)?;
         Ok(Response::new((&report).into()))
     }
@@ -148,7 +149,8 @@ impl RelayRpc for RelayService {
     ) -> Result<Response<relay_wire::ProbeResponse>, Status> {
         let index = request.into_inner().index.try_into().map_err(|_| Status::invalid_argument("index: too large"))?;
         let reach = self.0.managers.probe(None, index).await;
-        let (host_answers, daemon_answers) = (reach >= Reach::Host, reach == Reach::Daemon);
+        let host_answers = reach >= Reach::Host;
+        let daemon_answers = reach == Reach::Daemon;
         Ok(Response::new(relay_wire::ProbeResponse { host_answers, daemon_answers }))
     }
 

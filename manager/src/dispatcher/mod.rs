@@ -193,7 +193,8 @@ impl Dispatcher {
 
     /// Returns false if Raft has ended.
     async fn wait_until_needed(&self) -> bool {
-        let (mut leadership, mut led) = (self.leadership.clone(), self.last_led.subscribe());
+        let mut leadership = self.leadership.clone();
+        let mut led = self.last_led.subscribe();
         tokio::select! {
             biased;
             leads = leadership.wait_for(|now| now.is_leading()) => leads.is_ok() && self.leadership.has_changed().is_ok(),

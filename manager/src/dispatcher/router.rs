@@ -91,7 +91,8 @@ impl ChangeRouter {
     }
 
     pub fn begin_step(&mut self, session: SessionId, cell: &DirtyCell, assignments: &mut AssignmentSet) -> Step {
-        let (directory, dirty) = (self.directory(), cell.take());
+        let directory = self.directory();
+        let dirty = cell.take();
         let subscriptions = assignments.update_subscriptions(&directory, &dirty);
         let resumed = subscriptions.added.iter().filter(|_| dirty.all).filter_map(|topic| topic.owner());
         let draining = resumed.flat_map(|owner| directory.draining(owner)).collect();
@@ -198,7 +199,8 @@ impl ChangeRouter {
     }
 
     fn mark_objects(&self, touched: &Touched, update: &Update) {
-        let (view, everybody) = (&self.directory.view, Delay::among(self.directory.peers.all.len()));
+        let view = &self.directory.view;
+        let everybody = Delay::among(self.directory.peers.all.len());
         for &id in &touched.services {
             self.mark_topic(Topic::of_service(id), false, |dirty| dirty.services.extend([id]));
         }
@@ -212,7 +214,9 @@ impl ChangeRouter {
         for &id in &touched.networks {
             self.mark_topic(Topic::Network(id), false, |dirty| dirty.networks.extend([id]));
             // A removed network may have been the routing mesh.
-            common_networks.extend(view.network(id).is_none_or(|network| network.spec.ingress).then_some(id));
+            if view.network(id).is_none_or(|network| network.spec.ingress) {
+                common_networks.push(id);
+            }
         }
         if !touched.nodes.is_empty() {
             touched.nodes.iter().for_each(|node| self.mark_node(*node));

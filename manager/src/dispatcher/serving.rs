@@ -192,7 +192,8 @@ impl Serving {
     pub(super) fn begin(&self, node: NodeId, id: u64, origin: Origin) -> Registered {
         let (sender, streams) = mpsc::channel(64);
         let end = self.over.child_token();
-        let (heartbeat, instance) = (self.heartbeat(), origin.instance);
+        let heartbeat = self.heartbeat();
+        let instance = origin.instance;
         self.troubles.lock().connected(node, instance, Instant::now());
         let session = Session {
             id,

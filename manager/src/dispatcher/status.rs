@@ -41,7 +41,8 @@ pub fn accept(view: &dyn ClusterView, node: NodeId, report: &StatusReport) -> Re
     if !(TaskState::Accepted..=TaskState::Rejected).contains(&state) {
         return Err(Ignored::NotItsState);
     }
-    let (mesh, reason) = (report.mesh, &report.status.reason);
+    let mesh = report.mesh;
+    let reason = &report.status.reason;
     // The status of a pod is compared when it is proposed, since another one may be queued.
     let is_new = || {
         mesh.or(task.mesh) != task.mesh
@@ -85,7 +86,8 @@ pub struct StatusQueue {
 impl StatusQueue {
     /// Queues a status. It is dropped when a later state of the task is queued.
     pub fn push(&mut self, update: StatusUpdate, now: Instant) {
-        let (task, state) = (update.task, update.status.state);
+        let task = update.task;
+        let state = update.status.state;
         if self.ready.get(&task).is_some_and(|waiting| waiting.status.state > state) {
             return;
         }

@@ -153,13 +153,17 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
             };
             state.documents().get(DocumentId(id)).is_none_or(is_for_pods)
         }),
-        gateway_documents: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
-            let kind = state.documents().get(*id).map(|found| DocumentKind::of(found));
-            // The last routes of an Ingress may just have been removed.
-            kind.is_none_or(|kind| {
-                matches!(kind, Some(DocumentKind::Certificate | DocumentKind::Routes | DocumentKind::ClosedRoute))
+        gateway_documents: ids(Kind::Document)
+            .map(DocumentId)
+            .filter(|id| {
+                let kind = state.documents().get(*id).map(|found| DocumentKind::of(found));
+                // The last routes of an Ingress may just have been removed.
+                kind.is_none_or(|kind| {
+                    matches!(kind, Some(DocumentKind::Certificate | DocumentKind::Routes | DocumentKind::ClosedRoute))
+                })
             })
-        })),
+            .into_iter()
+            .collect(),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {
         let services = task.service.map_or_else(
@@ -176,7 +180,8 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
             let handle = handle?;
             state.nodes().at(handle).map(|node| node.id).or_else(|| removed(Kind::Node, handle).map(NodeId).next())
         };
-        let (old_node, new_node) = (node(task.old_node), node(task.new_node));
+        let old_node = node(task.old_node);
+        let new_node = node(task.new_node);
         out.tasks.extend(services.into_iter().map(|service| TouchedTask {
             handle: task.handle,
             service,

@@ -21,11 +21,15 @@ impl Serving {
     pub(super) fn receive_usage(&self, node: NodeId, usage: Usage) {
         if !self.leads() {
             let queue = &mut self.sharing.lock().for_leader.usage;
-            queue.extend((queue.len() < MAX_USAGE).then_some((node, usage)));
+            if queue.len() < MAX_USAGE {
+                queue.push((node, usage));
+            }
             return;
         }
-        let (view, now) = (self.store.view(), self.now());
-        let (has_gateway, mut measurements) = (view.gateway_of(node).is_some(), self.reports.measurements());
+        let view = self.store.view();
+        let now = self.now();
+        let has_gateway = view.gateway_of(node).is_some();
+        let mut measurements = self.reports.measurements();
         for route in usage.routes.iter().filter(|route| has_gateway && view.service(route.service).is_some()) {
             if measurements.add_route(node, route, now) {
                 self.reports.wakes.wake(route.service);
@@ -52,7 +56,8 @@ impl Serving {
 
     /// Whether all gateways on nodes that are up, and have no other manager, have applied the state of that index.
     pub(super) fn gateways_have(&self, index: u64) -> bool {
-        let (view, router) = (self.store.view(), self.router.lock());
+        let view = self.store.view();
+        let router = self.router.lock();
         let lacks = |node: NodeId| {
             router.routing.progress(node).unwrap_or_default().index < index
                 && !router.others.has_routes(node)

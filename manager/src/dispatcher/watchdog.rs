@@ -60,8 +60,10 @@ impl Serving {
 
     /// Leads from now on, until the future is dropped. It never ends.
     pub(super) fn lead(&self) -> impl Future<Output = ()> + '_ {
-        let (now, timeout) = (Instant::now(), self.timing.node_timeout(self.heartbeat()));
-        let (mut silence, mut expected) = (Silence::new(self.timing.grace), Vec::new());
+        let now = Instant::now();
+        let timeout = self.timing.node_timeout(self.heartbeat());
+        let mut silence = Silence::new(self.timing.grace);
+        let mut expected = Vec::new();
         let view = self.store.view();
         let patience = if view.awaits_nodes() { AFTER_RESTORE } else { timeout / 2 };
         for node in view.nodes() {
@@ -128,7 +130,7 @@ impl Serving {
         }
         let nodes = view.nodes();
         let is_lost = |other: &&Arc<Node>| other.state == NodeState::Down && other.description.wireguard.is_some();
-        let lost = Vec::from_iter(nodes.iter().filter(is_lost).map(|other| other.id));
+        let lost: Vec<_> = nodes.iter().filter(is_lost).map(|other| other.id).collect();
         let all = lost.len() + nodes.iter().filter(|other| is_alive(other) && other.id != self.managers.own()).count();
         let now = Instant::now();
         let until = match &mut *self.watchdog.lock() {
@@ -216,8 +218,11 @@ impl Serving {
 
     /// Decides about nodes whose deadlines have passed. Together, so that their records become few entries of the log.
     async fn examine(&self, expired: Vec<NodeId>, may_probe: bool) {
-        let (view, now, heartbeat) = (self.store.view(), Instant::now(), self.heartbeat());
-        let (mut suspects, mut stragglers) = (Vec::new(), Vec::new());
+        let view = self.store.view();
+        let now = Instant::now();
+        let heartbeat = self.heartbeat();
+        let mut suspects = Vec::new();
+        let mut stragglers = Vec::new();
         self.with_silence(|silence| {
             for id in expired {
                 match view.node(id).filter(|node| is_alive(node) || node.host_answers()) {
@@ -237,12 +242,15 @@ impl Serving {
             return;
         }
         let managers = self.router.lock().directory().peers.managers();
-        let others = Vec::from_iter(managers.iter().filter(|m| m.node != self.managers.own()).map(|m| m.address));
+        let others: Vec<_> = managers.iter().filter(|m| m.node != self.managers.own()).map(|m| m.address).collect();
         let probed = suspects.iter().take(if may_probe { MAX_PROBES } else { 0 });
         let reaches = join_all(probed.map(|node| self.probe(node, &others))).await;
-        let (view, now, grace, heartbeat) = (self.store.view(), Instant::now(), self.grace(), self.heartbeat());
+        let view = self.store.view();
+        let now = Instant::now();
+        let grace = self.grace();
+        let heartbeat = self.heartbeat();
         let is_counted = |node: &Arc<Node>| is_alive(node) && node.id != self.managers.own();
-        let counted = Vec::from_iter(view.nodes().into_iter().filter(is_counted).map(|node| node.id));
+        let counted: Vec<_> = view.nodes().into_iter().filter(is_counted).map(|node| node.id).collect();
         let verdicts = self.with_silence(|silence| {
             let census = silence.census(&counted, now);
             let reaches = reaches.into_iter().chain(std::iter::repeat(Reach::Nothing));
@@ -264,7 +272,7 @@ impl Serving {
                 }
                 Some((node, verdict))
             };
-            Vec::from_iter(suspects.iter().zip(reaches).filter_map(verdict))
+            suspects.iter().zip(reaches).filter_map(verdict).collect::<Vec<_>>()
         });
         let verdicts = verdicts.unwrap_or_default();
         if verdicts.iter().any(|(node, verdict)| is_alive(node) && *verdict != Verdict::Doubtful) {
@@ -286,8 +294,9 @@ impl Serving {
     /// replacements of the first one's tasks.
     async fn doubt_overdue(&self, nodes: impl Iterator<Item = NodeId>) {
         let now = Instant::now();
-        let overdue =
-            self.with_silence(|silence| Vec::from_iter(nodes.filter(|id| silence.is_newly_overdue(*id, now))));
+        let overdue = self.with_silence(|silence| {
+            nodes.filter(|id| silence.is_newly_overdue(*id, now)).into_iter().collect::<Vec<_>>()
+        });
         join_all(overdue.into_iter().flatten().map(|node| self.record_doubt(node))).await;
     }
 

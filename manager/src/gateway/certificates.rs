@@ -47,7 +47,7 @@ impl Reconciler for Certificates {
     fn keys(&self, state: &State) -> Vec<String> {
         let recorded =
             state.documents().named_with_prefix(CertificateRecord::KIND.resource()).map(|document| document.name());
-        let hosts = BTreeSet::from_iter(state.routed_hosts().chain(recorded));
+        let hosts: BTreeSet<_> = state.routed_hosts().chain(recorded).collect();
         hosts.into_iter().map(str::to_owned).collect()
     }
 
@@ -68,7 +68,8 @@ impl Reconciler for Certificates {
     }
 
     fn start(&mut self, state: Arc<State>, hosts: &[String], now: Timestamp) -> Round<String> {
-        let (parts, hosts) = (Arc::clone(&self.0), hosts.to_vec());
+        let parts = Arc::clone(&self.0);
+        let hosts = hosts.to_vec();
         Box::pin(async move {
             let mut again = Vec::new();
             for host in hosts {
@@ -83,7 +84,8 @@ impl Reconciler for Certificates {
 impl Parts {
     /// Returns when to look at the host again.
     async fn advance(&self, state: &State, host: &str, now: Timestamp) -> Option<Timestamp> {
-        let (path, settings) = (CertificateRecord::KIND.path("", host), state.gateway());
+        let path = CertificateRecord::KIND.path("", host);
+        let settings = state.gateway();
         let stored = state.documents().named(&path).map(|document| &**document);
         let step = renewal::next(state, host, now);
         let mut record = match step {
@@ -107,7 +109,8 @@ impl Parts {
                 Ok(())
             }
             Step::LookUp | Step::Rest(_) | Step::Remove => {
-                let (addresses, failure) = (self.authority.look_up(host).await, record.failure.as_mut()?);
+                let addresses = self.authority.look_up(host).await;
+                let failure = record.failure.as_mut()?;
                 if !renewal::has_moved(&failure.addresses, &addresses) {
                     return Some(failure.retry_at.min(now.after(LOOKUP)));
                 }
@@ -199,7 +202,8 @@ impl Parts {
     }
 
     async fn account<'a>(&self, settings: &'a GatewaySettings) -> Result<Account<'a>, AuthorityError> {
-        let (_alone, path) = (self.registering.lock().await, account_path(settings));
+        let _alone = self.registering.lock().await;
+        let path = account_path(settings);
         // The store keeps the secret while the settings name it.
         let dns_secret =
             settings.dns.as_ref().and_then(|dns| skep_core::gateway::dns::secret(dns, &self.store.view()).ok());

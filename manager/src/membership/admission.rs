@@ -72,7 +72,8 @@ mod tests {
     fn cluster(version: u32) -> (World, NodeId) {
         let mut world = World::new();
         let manager = world.add_node("m1", |node| {
-            (node.manager, node.description.cluster_version) = (Some(membership(1)), version);
+            node.manager = Some(membership(1));
+            node.description.cluster_version = version;
         });
         (world, manager)
     }

@@ -111,7 +111,8 @@ impl Membership {
 
     /// Refuses another address for a manager that still answers at its present one: the caller is a copy of it.
     fn check_move(&self, node: NodeId, to: SocketAddr) -> Result<(), Status> {
-        let (node, to) = (node.to_string(), to.to_string());
+        let node = node.to_string();
+        let to = to.to_string();
         let stays = |m: &Member| m.peer.node_id == node && m.peer.address != to && m.reachable == Some(true);
         match self.raft.members().into_iter().find(stays) {
             Some(member) => Err(Status::failed_precondition(format!(

@@ -130,7 +130,8 @@ impl Raft {
         let seal = Seal { cluster: config.cluster, sealer };
         let workers = config.workers;
         let snapshots = {
-            let (disk, seal) = (Arc::clone(&disk), seal.clone());
+            let disk = Arc::clone(&disk);
+            let seal = seal.clone();
             let opened = workers.run(move || SnapshotStore::open(disk, seal, workers)).await;
             opened.and_then(|opened| opened).map_err(StartError::Snapshot)?
         };
@@ -160,7 +161,8 @@ impl Raft {
             leader_called: tokio::sync::Notify::new(),
             growth: parking_lot::Mutex::default(),
         });
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
         tasks.spawn(erase(leadership::keep(Arc::clone(&shared), leader_tx, tenure_tx, stop.clone())));
         tasks.spawn(erase(timers::keep(Arc::clone(&shared), stop.clone())));
         tasks.spawn(erase(compact::keep(
@@ -358,7 +360,8 @@ impl Raft {
     }
 
     fn best_successor(&self) -> Option<RaftId> {
-        let (voters, reachable) = (self.voters(), self.shared.reachable());
+        let voters = self.voters();
+        let reachable = self.shared.reachable();
         let metrics = self.shared.raft.metrics();
         let metrics = metrics.borrow_watched();
         let progress = metrics.replication.as_ref()?;

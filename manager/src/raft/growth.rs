@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn an_entry_is_due_ten_seconds_after_it_was_written() {
-        let (mut growth, start) = (Growth::default(), Instant::now());
+        let mut growth = Growth::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         growth.record(at(0), Some(5));
         assert_eq!((growth.due(at(9)), growth.due(at(10))), (None, Some(5)));

@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_locked_manager_opens_with_its_unlock_key_only() {
-        let (disk, key) = (Memory::default(), UnlockKey::random());
+        let disk = Memory::default();
+        let key = UnlockKey::random();
         let keys = DataKeys::open(&disk, None).unwrap();
         keys.save(&disk, Some(&key)).unwrap();
         assert!(matches!(DataKeys::open(&disk, None), Err(KeyError::Locked)));

@@ -59,7 +59,8 @@ pub(super) async fn keep(
     stop: CancellationToken,
 ) {
     let mut metrics = shared.raft.metrics();
-    let (mut membership, mut acked) = (None, None);
+    let mut membership = None;
+    let mut acked = None;
     // The end of a lease changes no metric, so it needs a timer.
     let mut lease_ends = Some(Instant::now());
     loop {

@@ -180,7 +180,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let source = self.source.get_mut().take();
         let source = source.ok_or_else(|| io::Error::other("this version was already written out"))?;
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
+        let snapshots = self.snapshots.clone();
+        let meta = self.meta.clone();
         let file = self
             .snapshots
             .workers()

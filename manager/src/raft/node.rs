@@ -153,7 +153,8 @@ impl Shared {
 
     /// Whether this member has a leader, or waits for the result of an election.
     pub(crate) fn is_calm(&self) -> bool {
-        let (now, leads) = (Instant::now(), self.leader.borrow().as_ref().is_some_and(|leader| leader.id == self.id));
+        let now = Instant::now();
+        let leads = self.leader.borrow().as_ref().is_some_and(|leader| leader.id == self.id);
         leads || now < self.pace.lock().calm_until(now, 0.0)
     }
 
@@ -177,7 +178,8 @@ impl Shared {
 
     /// The members that answered this leader within its lease, including itself. Empty if this member does not lead.
     pub(crate) fn reachable(&self) -> BTreeSet<RaftId> {
-        let (lease, metrics) = (self.patience(), self.raft.metrics());
+        let lease = self.patience();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(heartbeat) = &metrics.heartbeat else { return BTreeSet::new() };
         let fresh = heartbeat.iter().filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < lease));

@@ -137,7 +137,8 @@ impl Proposer {
     /// The group may still be applied.
     pub async fn propose(&self, group: Group) -> Result<Applied, ProposeError> {
         if group.bytes.len() > self.limits.group_bytes {
-            let (length, limit) = (group.bytes.len(), self.limits.group_bytes);
+            let length = group.bytes.len();
+            let limit = self.limits.group_bytes;
             return Err(ProposeError::Refused(format!("the change has {length} bytes, the limit is {limit}")));
         }
         let (answer, rx) = oneshot::channel();
@@ -190,7 +191,8 @@ impl Gatherer {
 
     /// Adds a group to the entry. Returns it if the entry would become too large.
     fn add(&mut self, waiting: Waiting) -> Option<Waiting> {
-        let (changes, bytes) = (waiting.group.changes, waiting.group.bytes.len());
+        let changes = waiting.group.changes;
+        let bytes = waiting.group.bytes.len();
         let fits = self.changes + changes <= self.limits.changes && self.bytes + bytes <= self.limits.bytes;
         if !fits && !self.batch.is_empty() {
             return Some(waiting);
@@ -206,7 +208,8 @@ impl Gatherer {
     }
 
     fn take(&mut self) -> Vec<Waiting> {
-        (self.changes, self.bytes) = (0, 0);
+        self.changes = 0;
+        self.bytes = 0;
         std::mem::take(&mut self.batch)
     }
 }

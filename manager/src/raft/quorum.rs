@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn with_one_of_three_down_only_that_one_can_be_removed() {
-        let (voters, up) = (set(&[1, 2, 3]), set(&[1, 2]));
+        let voters = set(&[1, 2, 3]);
+        let up = set(&[1, 2]);
         assert_eq!(check_removal(&voters, &up, 3), Ok(()));
         assert_eq!(check_removal(&voters, &up, 2), Err(QuorumLoss { removed: 2, voters: 2, reachable: 1, needed: 2 }));
     }

@@ -161,7 +161,8 @@ mod tests {
     fn it_is_xchacha20_poly1305() {
         use chacha20poly1305::aead::{Aead, KeyInit, Payload};
         use chacha20poly1305::{XChaCha20Poly1305, XNonce};
-        let (ours, theirs) = (sealer(&[1]), XChaCha20Poly1305::new(&[1; 32].into()));
+        let ours = sealer(&[1]);
+        let theirs = XChaCha20Poly1305::new(&[1; 32].into());
         for length in [0, 1, 15, 16, 17, 63, 64, 65, 1000, 70_000] {
             let message: Vec<u8> = (0..length).map(|n: u32| n.to_le_bytes()[0]).collect();
             let sealed = seal(&ours, b"here", &message);

@@ -46,7 +46,8 @@ pub(super) async fn keep(shared: Arc<Shared>, stop: CancellationToken) {
 impl Timers {
     /// Does what is due, and returns when to look again.
     async fn step(&mut self, state: ServerState, members: &Membership) -> Result<Option<Instant>, Fatal<TypeConfig>> {
-        let (shared, now) = (Arc::clone(&self.shared), Instant::now());
+        let shared = Arc::clone(&self.shared);
+        let now = Instant::now();
         let is_only_voter = members.voter_ids().eq([shared.id]);
         let leads = state == ServerState::Leader;
         // openraft itself elects a single voter, and ends a transfer of the leadership that has failed.

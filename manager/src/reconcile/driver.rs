@@ -113,7 +113,8 @@ impl<P: Planner> Reconciler for Proposing<P> {
     }
 
     fn start(&mut self, state: Arc<State>, keys: &[P::Key], now: Timestamp) -> Round<P::Key> {
-        let (mut work, mut again): (Vec<(P::Key, Group)>, Vec<_>) = (Vec::new(), Vec::new());
+        let mut work: Vec<(P::Key, Group)> = Vec::new();
+        let mut again: Vec<_> = Vec::new();
         for &key in keys {
             let planned = isolate(|| self.planner.plan(&state, key, &mut Env { now, rng: &mut rand::rng() }));
             let plan = planned.unwrap_or_else(|defect| {

@@ -45,7 +45,8 @@ impl Run {
         let store = crate::store::tests::publish(&mut world);
         let direct =
             Arc::new(Direct { world: Mutex::new(world), is_lost: AtomicBool::new(false), tried: AtomicUsize::new(0) });
-        let (begin, start) = (direct.world.lock().now, tokio::time::Instant::now());
+        let begin = direct.world.lock().now;
+        let start = tokio::time::Instant::now();
         let clock: Clock = Arc::new(move || Timestamp(begin.0).after(start.elapsed()));
         let stop = CancellationToken::new();
         let mut run = Self { direct, stop, planners: tokio::task::JoinSet::new() };

@@ -64,7 +64,8 @@ pub(crate) struct MemoryTunnel(pub Option<Inlet>);
 #[async_trait]
 impl Tunnel for MemoryTunnel {
     async fn dial(&self, _: u16) -> io::Result<Box<dyn Stream>> {
-        let (inlet, (near, far)) = (self.0.clone().ok_or(io::ErrorKind::NetworkDown)?, duplex(64 << 10));
+        let inlet = self.0.clone().ok_or(io::ErrorKind::NetworkDown)?;
+        let (near, far) = duplex(64 << 10);
         tokio::spawn(async move { tunnel::answer(Box::new(far), &inlet).await });
         Ok(Box::new(near))
     }

@@ -62,9 +62,11 @@ pub(super) fn authority() -> impl Fn(NodeRole) -> LiveIdentity {
 
 /// A server without services, which answers allowed calls with `Unimplemented`.
 fn world(limits: Limits, roles: impl Roles) -> World {
-    let (net, identity) = (MemoryNet::default(), authority());
+    let net = MemoryNet::default();
+    let identity = authority();
     let node = |role| Connector::new(identity(role), net.dialer("10.0.0.2"));
-    let (manager, worker) = (node(NodeRole::Manager), node(NodeRole::Worker));
+    let manager = node(NodeRole::Manager);
+    let worker = node(NodeRole::Worker);
     let address = "10.0.0.1:2377".parse().unwrap();
     let stop = CancellationToken::new();
     let server = Server::new(Services::default(), manager.live().clone(), Arc::new(roles)).with_limits(limits);
@@ -132,7 +134,8 @@ async fn only_the_expected_member_can_report_that_a_manager_was_removed() {
 
 #[test]
 fn every_method_has_a_rule_and_every_rule_a_method() {
-    let (mut methods, mut rules) = (methods(), RULES.iter().map(|(path, _)| (*path).to_owned()).collect::<Vec<_>>());
+    let mut methods = methods();
+    let mut rules = RULES.iter().map(|(path, _)| (*path).to_owned()).collect::<Vec<_>>();
     methods.sort();
     rules.sort();
     assert!(methods.len() > 2);
@@ -187,7 +190,8 @@ fn the_store_can_lower_a_manager_to_worker_but_never_raise_a_worker() {
         decide(rules, path, Some(who(certificate)), &Fixed(now, true), &Revoked::default())
             .map_err(|status| status.code())
     };
-    let (worker, manager) = (NodeRole::Worker, NodeRole::Manager);
+    let worker = NodeRole::Worker;
+    let manager = NodeRole::Manager;
     for path in ["/m", "/r"] {
         assert_eq!(decide(path, Some(worker), manager), Err(Code::PermissionDenied));
         assert_eq!(decide(path, Some(manager), worker), Err(Code::PermissionDenied));

@@ -120,7 +120,8 @@ impl Reconciler for Stacks {
         let again = match &key {
             Key::Survey(planner) => self.survey(*planner, state, now),
             Key::Stack(planner, stack) => {
-                let (Survey { changed, warm_at, .. }, shell) = (&mut self.surveys[*planner], Arc::clone(&self.shell));
+                let Survey { changed, warm_at, .. } = &mut self.surveys[*planner];
+                let shell = Arc::clone(&self.shell);
                 let planner = Arc::clone(&shell.parts.planners[*planner]);
                 let quiet = planner.quiet_period();
                 let quiet_at = changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY)));
@@ -129,7 +130,9 @@ impl Reconciler for Stacks {
                     _ => {
                         changed.remove(stack);
                         let mut turn = Turn { shell, planner, stack: stack.clone() };
-                        return Box::pin(async move { Vec::from_iter(settle(&mut turn).await.map(|at| (key, at))) });
+                        return Box::pin(async move {
+                            settle(&mut turn).await.map(|at| (key, at)).into_iter().collect::<Vec<_>>()
+                        });
                     }
                 }
             }
@@ -202,7 +205,7 @@ impl Executor for Turn {
     }
 
     async fn execute(&mut self, actions: Vec<Action>, resolve: Resolve) -> Vec<Result<(), Failure>> {
-        let running = Vec::from_iter(actions.into_iter().map(|action| self.run(action, resolve)));
+        let running: Vec<_> = actions.into_iter().map(|action| self.run(action, resolve)).collect();
         stream::iter(running).buffer_unordered(MAX_PARALLEL).collect().await
     }
 }
@@ -216,7 +219,9 @@ impl Turn {
     ) -> Option<T> {
         let _thread = self.shell.threads.acquire().await.expect("it is never closed");
         let state: Arc<dyn ClusterState> = Arc::new(View(self.shell.store.view()));
-        let (planner, name, now) = (Arc::clone(&self.planner), self.stack.clone(), self.now());
+        let planner = Arc::clone(&self.planner);
+        let name = self.stack.clone();
+        let now = self.now();
         let answer = self.shell.workers.run(move || call(&*planner, &state, &name, now)).await;
         answer.map_err(|error| tracing::error!(stack = self.stack, %error, "a stack cannot be planned")).ok()
     }

@@ -94,7 +94,8 @@ impl Watch {
         let seen = self.seen;
         self.published.wait_for(|index| *index > seen).await.ok()?;
         let mut ring = self.store.ring();
-        let (view, changes) = (self.store.view(), ring.since(seen));
+        let view = self.store.view();
+        let changes = ring.since(seen);
         self.seen = view.index();
         ring.hold(self.seen);
         ring.release(seen);

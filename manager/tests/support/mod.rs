@@ -112,13 +112,15 @@ impl Group {
         (self.tune)(&mut config);
         let disk = Arc::new(Folder::open(self.folder(id)).unwrap());
         let sealer = Arc::new(Sealer::new(&[(1, SecretKey::from_bytes([id as u8; 32]))], rand::random()));
-        let (view, trace) = (View::default(), Trace::default());
+        let view = View::default();
+        let trace = Trace::default();
         let machine = Box::new(Kv::new(view.clone(), trace.clone()));
         let raft = Raft::start(config, disk, sealer, machine, Arc::new(Plain), runtime.handle().clone()).await.unwrap();
 
         let proposer = Proposer::start(&raft, Arc::new(Codec), Arc::new(Default::default), Limits::default());
         let stop = CancellationToken::new();
-        let (service, stopped) = (raft.service(), stop.clone());
+        let service = raft.service();
+        let stopped = stop.clone();
         let server = runtime.spawn(async move {
             let serve = Server::builder().add_service(service).serve_with_incoming(incoming);
             tokio::select! {

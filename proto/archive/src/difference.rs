@@ -100,7 +100,8 @@ fn below(lower: &Node, path: &[u8], node: &Node) -> Result<Below, ArchiveError> 
         }
         Err(error) => return Err(ArchiveError::Io(error.into())),
     };
-    let (old, new) = (found.stat(), node.stat());
+    let old = found.stat();
+    let new = node.stat();
     let metadata = old.st_mode == new.st_mode && old.st_uid == new.st_uid && old.st_gid == new.st_gid;
     // The size and time of a directory say nothing of itself.
     let content = node.is_dir()

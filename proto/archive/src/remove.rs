@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn a_tree_deeper_than_any_path_is_removed_and_links_are_not_followed() {
         let root = tempfile::tempdir().unwrap();
-        let (tree, kept) = (root.path().join("tree"), root.path().join("kept"));
+        let tree = root.path().join("tree");
+        let kept = root.path().join("kept");
         fs::create_dir(&kept).unwrap();
         fs::write(kept.join("file"), "").unwrap();
         let short: std::path::PathBuf = std::iter::repeat_n("d", 1000).collect();

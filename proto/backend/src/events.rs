@@ -159,7 +159,9 @@ impl EventLog {
             // Without room on the disk, the event is in memory at least.
             let _ = file.lock().add(&line);
         }
-        if let Some(changes) = self.changes.as_ref().filter(|_| event.is_requested) {
+        if event.is_requested
+            && let Some(changes) = self.changes.as_ref()
+        {
             // As above.
             let _ = changes.add(&event, &line);
         }
@@ -243,7 +245,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let log = EventLog::open(folder.path().join("events")).unwrap();
         let all = ChangeQuery { since: Timestamp(0), until: Timestamp(u64::MAX), name: String::new(), kind: None };
-        let days = |query: &ChangeQuery| Vec::from_iter(log.changes(query).unwrap().iter().map(|e| e.at.0 / DAY));
+        let days = |query: &ChangeQuery| log.changes(query).unwrap().iter().map(|e| e.at.0 / DAY).collect::<Vec<_>>();
         log.publish(event(DAY));
         (0..20_000).for_each(|n| log.publish(Event { is_requested: false, ..event(DAY + n) }));
         log.publish(event(DAY));

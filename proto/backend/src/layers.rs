@@ -60,8 +60,11 @@ mod tests {
 
     #[test]
     fn a_shared_layer_counts_once_in_the_total_and_for_each_image_that_shares_it() {
-        let (one, two, alone) = (image(&["base", "a"]), image(&["base", "b"]), image(&["c", "c"]));
-        let (mut before, mut after) = (Layers::default(), Layers::default());
+        let one = image(&["base", "a"]);
+        let two = image(&["base", "b"]);
+        let alone = image(&["c", "c"]);
+        let mut before = Layers::default();
+        let mut after = Layers::default();
         before.add(&one, &[100, 1]);
         before.add(&two, &[100, 2]);
         before.add(&alone, &[4, 4]);

@@ -16,7 +16,8 @@ const SMALLEST: u8 = 24;
 
 /// The subnet that the network has, or is to get. `None` if the cluster's pools have no room.
 pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
-    let (networks, nodes) = (state.networks(), state.nodes());
+    let networks = state.networks();
+    let nodes = state.nodes();
     if let Some(network) = networks.iter().find(|network| network.spec.annotations.name == POD_NETWORK) {
         let pool = network.spec.ipam.first()?;
         let IpNet::V4(subnet) = pool.subnet? else { return None };
@@ -33,7 +34,7 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
     // At most a quarter of a pool, from its end, since other networks get their subnets from its start.
     let parts = |length: u8| {
         let large = pools.clone().filter(move |pool| pool.prefix_len() + 2 <= length);
-        large.flat_map(move |pool| Vec::from_iter(pool.subnets(length).into_iter().flatten()).into_iter().rev())
+        large.flat_map(move |pool| pool.subnets(length).into_iter().flatten().collect::<Vec<_>>().into_iter().rev())
     };
     let preferred =
         pools.clone().any(|pool| pool.prefix_len() + 2 <= PREFERRED.prefix_len() && pool.contains(&PREFERRED));

@@ -13,7 +13,9 @@ use crate::state::ClusterState;
 pub fn other_owners(state: &dyn ClusterState, volumes: &[String], own: NodeId) -> BTreeMap<String, String> {
     let records = state.volumes();
     let owner = |volume: &String| {
-        let [record] = Vec::from_iter(records.iter().filter(|record| record.name() == volume))[..] else { return None };
+        let [record] = records.iter().filter(|record| record.name() == volume).collect::<Vec<_>>()[..] else {
+            return None;
+        };
         let mut stacks =
             state.documents(&Kind::Stack.prefix()).into_iter().filter_map(|document| document.read::<Stack>().ok());
         let is_elsewhere =

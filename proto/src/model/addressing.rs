@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_unique_local_prefix_is_stable_and_differs_between_owners() {
-        let (a, b) = (unique_local(b"a"), unique_local(b"b"));
+        let a = unique_local(b"a");
+        let b = unique_local(b"b");
         assert_eq!(a, unique_local(b"a"));
         assert_ne!(a, b);
         assert!("fd00::/8".parse::<Ipv6Net>().unwrap().contains(&a) && a.prefix_len() == 48);

@@ -55,7 +55,8 @@ impl Autoscale {
         if !has_any(labels) {
             return Ok(None);
         }
-        let (idle, window) = (Duration::from_secs(600), Duration::from_secs(300));
+        let idle = Duration::from_secs(600);
+        let window = Duration::from_secs(300);
         let mut this =
             Self { min: 1, max: 0, cpu: None, memory: None, requests: None, idle, window, is_together: false };
         for (option, value) in family(labels, AUTOSCALE_LABEL) {

@@ -79,7 +79,7 @@ impl AwaitedPorts {
         }
         let Ok(Some(Value::Duration(timeout))) = settings::read(labels, START_TIMEOUT_LABEL) else { return None };
         let forwarded = spec.forwarded_routes();
-        let ports = BTreeSet::from_iter(forwarded.map(|route| route.port).chain(published.iter().copied()));
+        let ports: BTreeSet<_> = forwarded.map(|route| route.port).chain(published.iter().copied()).collect();
         (!ports.is_empty() && !timeout.is_zero()).then(|| Self {
             ports: ports.into_iter().collect(),
             timeout,

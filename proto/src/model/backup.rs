@@ -404,7 +404,7 @@ impl Bucket {
         let value = |wanted: &'static str| {
             let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
             let values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(wanted));
-            match Vec::from_iter(values.map(|(_, value)| value.trim().trim_matches(['"', '\''])))[..] {
+            match values.map(|(_, value)| value.trim().trim_matches(['"', '\''])).into_iter().collect::<Vec<_>>()[..] {
                 [one] if !one.is_empty() && one.chars().all(|c| c.is_ascii_graphic()) => Ok(one.to_owned()),
                 _ => Err(BucketError::Key { name: wanted }),
             }
@@ -415,7 +415,7 @@ impl Bucket {
     }
 
     fn path(&self, below: &str) -> String {
-        Vec::from_iter([&*self.name, &self.prefix, below].into_iter().filter(|part| !part.is_empty())).join("/")
+        [&*self.name, &self.prefix, below].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
     }
 }
 

@@ -124,7 +124,7 @@ impl OrderFailure {
         if host.starts_with('*') {
             return self.reason.clone();
         }
-        let addresses = Vec::from_iter(self.addresses.iter().map(IpAddr::to_string)).join(", ");
+        let addresses = self.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
         let target = if addresses.is_empty() { "no address" } else { &addresses };
         format!("{} ({host} resolves to {target})", self.reason)
     }

@@ -58,7 +58,8 @@ impl ClusterSpec {
     /// This spec, with the settings in which `asked` differs from the defaults.
     #[must_use]
     pub fn with_changes_of(&self, asked: &Self) -> Self {
-        let (mut spec, default) = (self.clone(), Self::default());
+        let mut spec = self.clone();
+        let default = Self::default();
         macro_rules! take {
             ($($field:ident),*) => {$(
                 if asked.$field != default.$field {

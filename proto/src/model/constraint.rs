@@ -54,7 +54,8 @@ pub fn parse(text: &str) -> Result<Constraint, ParseConstraintError> {
         .filter(|(k, ..)| !k.contains("=="))
         .or(equal)
         .ok_or_else(|| ParseConstraintError::NoOperator(text.to_owned()))?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     if value.is_empty() || !value.chars().all(|c| c.is_ascii_graphic() || c == ' ') || value.contains('=') {
         return Err(ParseConstraintError::Value(value.to_owned()));
     }

@@ -62,7 +62,7 @@ pub enum DependencyError {
 
 /// Formats the value of the label.
 pub(super) fn write(dependencies: &[Dependency]) -> String {
-    Vec::from_iter(dependencies.iter().map(ToString::to_string)).join(",")
+    dependencies.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// An item of the label.

@@ -81,7 +81,7 @@ impl TsigKey {
             let ([algorithm, name, secret]
             | ["key", name, "algorithm", algorithm, "secret", secret]
             | ["key", name, "secret", secret, "algorithm", algorithm]) =
-                Vec::from_iter(words.filter(|word| !word.is_empty()))[..]
+                words.filter(|word| !word.is_empty()).into_iter().collect::<Vec<_>>()[..]
             else {
                 return None;
             };

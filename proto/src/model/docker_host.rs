@@ -40,7 +40,7 @@ impl Mount {
 /// What will not work as it does on one Docker host.
 pub fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
     let mounts = || spec.task.containers.iter().flat_map(|container| &container.mounts);
-    let mut found = Vec::from_iter(mounts().filter_map(Mount::lacks_on_node));
+    let mut found: Vec<_> = mounts().filter_map(Mount::lacks_on_node).collect();
     found.dedup();
     let images = spec.task.containers.iter().filter_map(|container| container.image.parse::<Reference>().ok());
     if mounts().any(Mount::is_docker_socket)
@@ -61,7 +61,8 @@ mod tests {
     use super::*;
 
     fn bind(source: &str) -> Mount {
-        let (kind, target) = (MountKind::Bind, "/x".into());
+        let kind = MountKind::Bind;
+        let target = "/x".into();
         Mount {
             kind,
             source: source.into(),

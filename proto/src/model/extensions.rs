@@ -64,7 +64,8 @@ impl<'a> Extensions<'a> {
             all.awaited_ports = awaited_ports;
         }
         if let Some(EndpointSpec { ports, redirects, mode: _ }) = endpoint {
-            (all.ports, all.redirects) = (if ports.iter().any(has_address) { &ports[..] } else { &[] }, redirects);
+            all.ports = if ports.iter().any(has_address) { &ports[..] } else { &[] };
+all.redirects = redirects;
         }
         let Some((first, others)) = containers.split_first() else { return all };
         let ContainerSpec {
@@ -77,7 +78,8 @@ impl<'a> Extensions<'a> {
         if let Some(Privileges {
             privileged, devices, no_new_privileges: _, seccomp_unconfined: _, apparmor_unconfined: _, selinux: _,
         }) = privileges {
-            (all.privileged, all.devices) = (*privileged, devices);
+            all.privileged = *privileged;
+all.devices = devices;
         }
         all.pod = pod.as_ref().map(|pod| (name.as_str(), pod, others));
         all.host_options = host_options.as_deref();
@@ -131,10 +133,12 @@ impl<'a> Extensions<'a> {
         let has_privileges = first.privileges.as_ref().is_some_and(|own| own.privileged || !own.devices.is_empty());
         if !has_privileges && (privileged || !devices.is_empty()) {
             let own = first.privileges.get_or_insert_default();
-            (own.privileged, own.devices) = (privileged, devices.to_vec());
+            own.privileged = privileged;
+            own.devices = devices.to_vec();
         }
         if !knows_pods && let Some((name, settings, others)) = pod {
-            (first.name, first.pod) = (name.to_owned(), Some(settings.clone()));
+            first.name = name.to_owned();
+            first.pod = Some(settings.clone());
             spec.task.containers.extend_from_slice(others);
         }
         if !knows_pods && !redirects.is_empty() && spec.endpoint.as_ref().is_none_or(|own| own.redirects.is_empty()) {
@@ -145,8 +149,8 @@ impl<'a> Extensions<'a> {
             let all = endpoint.ports.iter().flat_map(|port| with_addresses(port, ports));
             endpoint.ports = all.filter(|port| port.address.is_none() || seen.insert(port.clone())).collect();
         }
-        let published =
-            Vec::from_iter(awaited_ports.iter().copied().filter(|own| spec.ports().any(|port| port.target == *own)));
+        let published: Vec<_> =
+            awaited_ports.iter().copied().filter(|own| spec.ports().any(|port| port.target == *own)).collect();
         if let Some(update) = spec.update.as_mut().filter(|update| update.awaited_ports.is_empty()) {
             update.awaited_ports = published;
         }

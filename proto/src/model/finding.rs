@@ -95,8 +95,8 @@ impl Finding {
 
     /// The values of fields that the sender does not have. It is not `Default`, so that no finding is made without a code.
     fn unknown() -> Self {
-        let (code, object) =
-            (Code::Unknown(String::new()), Object::Unknown { kind: String::new(), name: String::new() });
+        let code = Code::Unknown(String::new());
+        let object = Object::Unknown { kind: String::new(), name: String::new() };
         let (affected, outcome, subject, topic, problem, cause, output, advice, since) = Default::default();
         Self { code, object, affected, outcome, subject, topic, problem, cause, output, advice, since }
     }

@@ -266,30 +266,31 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #[test]
-        fn an_id_is_parsed_from_its_text_and_sorts_like_it(a: u128, b: u128) {
-            let (a, b) = (TaskId(a), TaskId(b));
-            prop_assert_eq!(a.to_string().parse::<TaskId>().unwrap(), a);
-            prop_assert_eq!(a.to_string().cmp(&b.to_string()), a.cmp(&b));
-        }
+            #[test]
+            fn an_id_is_parsed_from_its_text_and_sorts_like_it(a: u128, b: u128) {
+                let a = TaskId(a);
+    let b = TaskId(b);
+                prop_assert_eq!(a.to_string().parse::<TaskId>().unwrap(), a);
+                prop_assert_eq!(a.to_string().cmp(&b.to_string()), a.cmp(&b));
+            }
 
-        #[test]
-        fn a_prefix_corresponds_to_the_range_of_its_ids(id: u128, len in 0usize..=ID_LEN, other: u128) {
-            let text = TaskId(id).to_string();
-            let (low, high) = prefix_range(&text[..len]).unwrap();
-            prop_assert!((low..=high).contains(&id));
-            let matches = TaskId(other).to_string().starts_with(&text[..len]);
-            prop_assert_eq!((low..=high).contains(&other), matches);
-        }
+            #[test]
+            fn a_prefix_corresponds_to_the_range_of_its_ids(id: u128, len in 0usize..=ID_LEN, other: u128) {
+                let text = TaskId(id).to_string();
+                let (low, high) = prefix_range(&text[..len]).unwrap();
+                prop_assert!((low..=high).contains(&id));
+                let matches = TaskId(other).to_string().starts_with(&text[..len]);
+                prop_assert_eq!((low..=high).contains(&other), matches);
+            }
 
-        #[test]
-        fn arbitrary_text_never_panics(text in ".{0,70}") {
-            let _ = text.parse::<TaskId>();
-            let _ = text.parse::<ContainerId>();
-            let _ = ContainerId::prefix_of_exec(&text);
-            let _ = prefix_range(&text);
+            #[test]
+            fn arbitrary_text_never_panics(text in ".{0,70}") {
+                let _ = text.parse::<TaskId>();
+                let _ = text.parse::<ContainerId>();
+                let _ = ContainerId::prefix_of_exec(&text);
+                let _ = prefix_range(&text);
+            }
         }
-    }
 
     #[test]
     fn an_exec_id_contains_the_start_of_its_containers_id() {

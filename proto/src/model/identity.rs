@@ -43,7 +43,7 @@ impl Identity {
         let listed = spec.service_labels.get(EXPOSE_LABEL).into_iter().flat_map(|list| list.split(','));
         let ranges = listed.filter_map(exposed_range);
         let declared = ranges.flat_map(|(ports, protocol)| ports.map(move |port| (protocol, port)));
-        let exposed = BTreeSet::from_iter(declared.chain(spec.ports.iter().map(|port| (port.protocol, port.target))));
+        let exposed: BTreeSet<_> = declared.chain(spec.ports.iter().map(|port| (port.protocol, port.target))).collect();
         let policy = spec.task.restart.clone().unwrap_or_default();
         Some(Self {
             name: service.container_name(slot),

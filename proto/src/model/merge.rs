@@ -156,7 +156,7 @@ fn items<T: Item>(own: &mut Vec<T>, from: &[T], to: &[T]) {
     if from == to {
         return;
     }
-    let [from, to] = [from, to].map(|all| BTreeMap::from_iter(all.iter().map(|item| (item.key(), item))));
+    let [from, to] = [from, to].map(|all| all.iter().map(|item| (item.key(), item)).collect::<BTreeMap<_, _>>());
     let mut missing = to.clone();
     own.retain_mut(|item| {
         let key = item.key();

@@ -112,7 +112,7 @@ impl PreDeployStep {
             [(&self.image, &mut container.image), (&self.user, &mut container.user), (&self.dir, &mut container.dir)];
         texts.into_iter().filter(|(own, _)| !own.is_empty()).for_each(|(own, text)| text.clone_from(own));
         let name = |line: &str| line.split('=').next().map(str::to_owned);
-        let own = BTreeSet::from_iter(self.env.iter().map(|line| name(line)));
+        let own: BTreeSet<_> = self.env.iter().map(|line| name(line)).collect();
         container.env.retain(|line| !own.contains(&name(line)));
         container.env.extend(self.env.iter().cloned());
         if self.privileged {

@@ -215,7 +215,7 @@ pub fn is_own_label(key: &str) -> bool {
 
 /// The labels that [`Protection`] reads, as a list for messages.
 pub fn label_names() -> String {
-    Vec::from_iter(labels()).join(", ")
+    labels().into_iter().collect::<Vec<_>>().join(", ")
 }
 
 /// Whether the key is a label that [`Protection`] reads, or begins like one.
@@ -355,11 +355,13 @@ mod tests {
             "skep.consistency=stop",
             "skep.restore-from=far/../x",
         ] {
-            let (error, key) = (Protection::read(&labels(text)).unwrap_err(), text.split('=').next().unwrap());
+            let error = Protection::read(&labels(text)).unwrap_err();
+            let key = text.split('=').next().unwrap();
             assert!(error.to_string().contains(key), "{text}: {error}");
         }
         for text in ["skep.backup=@daily", "skep.backup.befor=sync", "skep.backup.timeout=5"] {
-            let (error, key) = (Hooks::read("db", &labels(text)).unwrap_err(), text.split('=').next().unwrap());
+            let error = Hooks::read("db", &labels(text)).unwrap_err();
+            let key = text.split('=').next().unwrap();
             assert!(error.to_string().contains(key), "{text}: {error}");
         }
     }

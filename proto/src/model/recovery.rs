@@ -164,7 +164,7 @@ impl SnapshotList {
     /// # Errors
     /// [`FindSnapshotError`].
     pub fn find(&self, volume: &str, name: &str, node: &str) -> Result<Snapshot, FindSnapshotError> {
-        let mut named = Vec::from_iter(self.snapshots.iter().filter(|one| one.volume == volume && one.name == name));
+        let mut named: Vec<_> = self.snapshots.iter().filter(|one| one.volume == volume && one.name == name).collect();
         if named.len() > 1 {
             named.retain(|one| node.is_empty() || one.node == node);
         }

@@ -53,7 +53,8 @@ impl Logins {
     pub fn for_registry(&self, stack: &str, registry: &str, own: Option<RegistryAuth>) -> Option<RegistryAuth> {
         let registry = canonical(registry);
         let of = |stack: &str| self.logins.iter().find(|login| login.stack == stack && login.registry == registry);
-        let (of_stack, of_cluster) = (if stack.is_empty() { None } else { of(stack) }, of(""));
+        let of_stack = if stack.is_empty() { None } else { of(stack) };
+        let of_cluster = of("");
         if of_stack.is_none() && of_cluster.is_none() {
             return own;
         }
@@ -151,7 +152,7 @@ mod tests {
         let user = |auth: &RegistryAuth| auth.chain().unwrap().fields["username"].as_str().unwrap().to_owned();
         let users = |stack, image, own| {
             let all = logins.for_image(&labels(stack), image, own).map(|auth| auth.candidates()).unwrap_or_default();
-            Vec::from_iter(all.iter().map(|(auth, _)| user(auth)))
+            all.iter().map(|(auth, _)| user(auth)).collect::<Vec<_>>()
         };
         let own = Some(login("client", "a.test").auth());
         assert_eq!(users("shop", "a.test/x", own.clone()), ["of shop", "of client", "of "]);

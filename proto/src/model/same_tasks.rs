@@ -74,7 +74,8 @@ fn same_tasks_apart_from_names(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if same_tasks(old, new) {
         return true;
     }
-    let (before, after) = (&old.task.networks, &new.task.networks);
+    let before = &old.task.networks;
+    let after = &new.task.networks;
     if new.mode.is_job() || before.len() != after.len() || before == after {
         return false;
     }

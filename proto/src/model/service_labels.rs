@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn an_edit_after_a_read_changes_the_settings_of_that_copy_alone() {
-        let hosts = |labels: &ServiceLabels| Vec::from_iter(labels.settings().routes.served.iter().map(Route::address));
+        let hosts =
+            |labels: &ServiceLabels| labels.settings().routes.served.iter().map(Route::address).collect::<Vec<_>>();
         let first = ServiceLabels::from_iter([(ROUTE_LABEL.to_owned(), "a.test".to_owned())]);
         assert_eq!(hosts(&first), ["a.test"]);
         let mut second = first.clone();

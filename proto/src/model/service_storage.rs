@@ -172,7 +172,7 @@ impl ServiceSpec {
             let mut same = present.mounts().filter(|mount| (mount.kind, &mount.source) == (own.kind, &own.source));
             let Some(first) = same.next() else { continue };
             let volumes = std::iter::once(first).chain(same).flat_map(|mount| &mount.volume);
-            let labels = Vec::from_iter(volumes.flat_map(|volume| &volume.labels));
+            let labels: Vec<_> = volumes.flat_map(|volume| &volume.labels).collect();
             own.volume.iter_mut().for_each(|volume| _ = volume.labels.remove(crate::labels::BACKUP_KEEP_LABEL));
             for (key, value) in labels.into_iter().filter(|(key, _)| super::protection::is_label(key)) {
                 own.volume.get_or_insert_default().labels.insert(key.clone(), value.clone());
@@ -204,7 +204,8 @@ impl ServiceSpec {
                 && rewrite == Rewrite::Rollback
                 && files.is_some_and(|now| now.parts != earlier.parts)
             {
-                (earlier.node, earlier.original) = (None, String::new());
+                earlier.node = None;
+                earlier.original = String::new();
             }
         }
         // The volumes of images are in no file.
@@ -272,9 +273,11 @@ mod tests {
     fn spec(source: &str, files: Option<SentFiles>) -> ServiceSpec {
         let kind = if files.is_some() { MountKind::Volume } else { MountKind::Bind };
         let volume = files.map(|files| VolumeOptions { files: Some(Box::new(files)), ..VolumeOptions::default() });
-        let (source, target, consistency) = (source.to_owned(), "/db".to_owned(), String::new());
+        let source = source.to_owned();
+        let target = "/db".to_owned();
+        let consistency = String::new();
         let relative = vec![RelativeMount { target: target.clone(), path: "./db".into(), import: String::new() }];
-        let volumes = Vec::from_iter(volume.as_ref().map(|_| source.clone()));
+        let volumes: Vec<_> = volume.as_ref().map(|_| source.clone()).into_iter().collect();
         let mounts =
             vec![Mount { kind, source, target, read_only: false, consistency, bind: None, volume, tmpfs: None }];
         ServiceSpec {
@@ -304,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_rollback_does_not_return_to_a_folder_that_was_imported() {
-        let (mut previous, present) = (spec("/srv/shop/db", None), spec("shop_db", Some(SentFiles::default())));
+        let mut previous = spec("/srv/shop/db", None);
+        let present = spec("shop_db", Some(SentFiles::default()));
         previous.inherit_storage(&present, Rewrite::Rollback);
         assert_eq!(previous, present);
     }

@@ -162,7 +162,8 @@ impl Counts {
 
     /// The milliseconds within which 95 % were answered; `None` if that is more than the last of the [`BOUNDS`].
     pub fn usual_latency(&self) -> Option<u64> {
-        let (requests, mut slower) = (self.requests(), self.requests());
+        let requests = self.requests();
+        let mut slower = self.requests();
         let bucket = self.latencies.iter().position(|count| {
             slower = slower.saturating_sub(*count);
             slower <= requests / 20
@@ -177,7 +178,8 @@ impl RouteTraffic {
         self.total.add(&other.total);
         self.recent.add(&other.recent);
         self.recent_millis = self.recent_millis.max(other.recent_millis);
-        (self.in_flight, self.held) = (self.in_flight + other.in_flight, self.held + other.held);
+        self.in_flight = self.in_flight + other.in_flight;
+        self.held = self.held + other.held;
     }
 
     /// Requests a second, their share of failures, and the time in which 95 % were answered; for people.
@@ -200,12 +202,13 @@ mod tests {
 
     #[test]
     fn a_sum_has_the_five_slowest_paths_once() {
-        let (mut sum, mut other) = (Counts::default(), Counts::default());
+        let mut sum = Counts::default();
+        let mut other = Counts::default();
         (1..=5).for_each(|number| sum.rank(&format!("/{number}"), number * 1000));
         other.rank("/2", 9000);
         other.rank(&"é".repeat(5000), 1500);
         sum.add(&other);
-        let paths = Vec::from_iter(sum.slowest.into_iter().map(|slow| slow.path));
+        let paths: Vec<_> = sum.slowest.into_iter().map(|slow| slow.path).collect();
         assert_eq!(paths, ["/2", "/5", "/4", "/3", &"é".repeat(60)]);
     }
 

@@ -97,7 +97,7 @@ pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Mistake<'_>> {
     let of_volumes = volumes.flat_map(|volume| of_labels(&volume.labels, Object::Volume));
     let guards = similar::GUARDS.iter().map(|(guard, _)| *guard).filter(|_| spec.has_routes());
     let has = |guard: &str| labels.keys().any(|key| find(key).is_some_and(|setting| setting.key == guard));
-    let lacking = Vec::from_iter(guards.filter(|guard| !has(guard)));
+    let lacking: Vec<_> = guards.filter(|guard| !has(guard)).into_iter().collect();
     let is_open = lacking.len() == similar::GUARDS.len();
     let all_labels = spec.task.containers.iter().map(|container| &container.labels).chain([labels]);
     let is_unmatched =
@@ -125,7 +125,8 @@ pub fn of_plain_container(spec: &ContainerSpec) -> impl Iterator<Item = String> 
 /// and will not.
 pub fn of_plain_volume(name: &str, key: &str) -> Option<String> {
     if protection::is_label(key) {
-        let (name, key) = (if name.is_empty() { "NAME".into() } else { shown(name) }, shown(key));
+        let name = if name.is_empty() { "NAME".into() } else { shown(name) };
+        let key = shown(key);
         return (!protection::is_own_label(&key)).then(|| {
             format!("the label {key} of the volume {name} has no effect without a service: give it to the mount of one")
         });
@@ -141,7 +142,7 @@ pub fn of_plain_volume(name: &str, key: &str) -> Option<String> {
 /// The first one.
 pub fn check_service<'a>(spec: &'a ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Mistake<'a>> {
     let known = before.into_iter().flat_map(of_service).filter(|mistake| mistake.is_unsafe);
-    let known = BTreeSet::from_iter(known.map(|mistake| mistake.key));
+    let known: BTreeSet<_> = known.map(|mistake| mistake.key).into_iter().collect();
     let new = of_service(spec).find(|mistake| mistake.is_unsafe && !known.contains(mistake.key));
     new.map_or(Ok(()), Err)
 }

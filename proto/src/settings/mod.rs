@@ -119,7 +119,7 @@ pub fn option(family: &str, name: &str) -> Option<&'static Setting> {
 
 /// The options of a family, as a list for messages.
 pub fn option_names(family: &str) -> String {
-    Vec::from_iter(options(family).map(|(name, _)| name)).join(", ")
+    options(family).map(|(name, _)| name).into_iter().collect::<Vec<_>>().join(", ")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -213,7 +213,7 @@ impl Setting {
 
     /// Where it belongs, as a phrase.
     pub fn home(&self) -> String {
-        Vec::from_iter(self.objects.iter().map(|object| object.phrase())).join(", or ")
+        self.objects.iter().map(|object| object.phrase()).collect::<Vec<_>>().join(", or ")
     }
 
     /// The fixed beginning of a key that stands for many.

@@ -81,11 +81,13 @@ fn page() -> String {
         page += &format!("\n## {title}\n\n{text}{}", if text.is_empty() { "" } else { "\n\n" });
         page += "| key | on | value | default | set by | meaning |\n|---|---|---|---|---|---|\n";
         for setting in TABLE.iter().filter(|setting| setting.is_for_users() && objects.contains(&setting.objects[0])) {
-            let fields = Vec::from_iter(setting.fields().iter().map(|(name, _)| format!("`{name}`"))).join(", ");
+            let fields = setting.fields().iter().map(|(name, _)| format!("`{name}`")).collect::<Vec<_>>().join(", ");
             let fields = if fields.is_empty() { fields } else { format!("; keys: {fields}") };
             let value = format!("{}{fields}", setting.kind.to_string().replace('*', "\\*"));
             let default = if setting.default.is_empty() { String::new() } else { format!("`{}`", setting.default) };
-            let (Setting { key, description, .. }, on, by) = (setting, places(setting), writer(setting));
+            let Setting { key, description, .. } = setting;
+            let on = places(setting);
+            let by = writer(setting);
             page += &format!("| `{key}` | {on} | {value} | {default} | {by} | {description} |\n");
             listed += 1;
         }
@@ -119,7 +121,7 @@ fn places(setting: &Setting) -> String {
         Object::KubernetesLabel => "pod",
         other => other.phrase().split_once(" of the ").expect("it names an object").1,
     };
-    Vec::from_iter(setting.objects.iter().map(name)).join(", ")
+    setting.objects.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
 fn schema() -> Value {
@@ -156,7 +158,7 @@ fn labels(object: Object) -> Value {
         Some(prefix) => prefix.replace('.', "\\."),
         None => format!("{}(=|$)", setting.key.replace('.', "\\.")),
     };
-    let known = format!("^({})", Vec::from_iter(all.map(pattern)).join("|"));
+    let known = format!("^({})", all.map(pattern).into_iter().collect::<Vec<_>>().join("|"));
     let key = json!({"anyOf": [{"pattern": known}, {"not": {"pattern": "^(io\\.)?skep\\."}}]});
     let properties = Map::from_iter(named.map(|setting| (setting.key.to_owned(), scalar(setting))));
     json!({"properties": properties, "propertyNames": key, "items": key})
@@ -193,7 +195,8 @@ fn extension(setting: &Setting) -> Value {
 }
 
 fn pre_deploy() -> Value {
-    let (text, words) = (json!({"type": ["string", "number"]}), json!({"type": ["string", "array"]}));
+    let text = json!({"type": ["string", "number"]});
+    let words = json!({"type": ["string", "array"]});
     let fields = json!({
         "command": words, "entrypoint": words, "image": text, "user": text, "working_dir": text,
         "environment": {"type": ["object", "array"]}, "privileged": {"type": ["boolean", "string"]},

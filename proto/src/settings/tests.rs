@@ -49,7 +49,8 @@ fn readers_have_the_defaults_of_the_table() {
         own.map(|setting| (setting.key.to_owned(), setting.default.to_owned())).chain(labels(text)).collect::<Labels>()
     };
     let route = "skep.route=a.test|skep.route.hsts=1h|skep.route.cors-origins=*|skep.route.redirect-url=/a";
-    let (autoscale, canary) = ("skep.autoscale.max=3", "skep.canary.no-traffic=pause");
+    let autoscale = "skep.autoscale.max=3";
+    let canary = "skep.canary.no-traffic=pause";
     assert_eq!(route::read(&with_defaults(route, ROUTE_LABEL)), route::read(&labels(route)));
     assert_eq!(Autoscale::read(&with_defaults(autoscale, AUTOSCALE_LABEL)), Autoscale::read(&labels(autoscale)));
     assert_eq!(CanaryRules::read(&with_defaults(canary, CANARY_LABEL)), CanaryRules::read(&labels(canary)));
@@ -231,7 +232,8 @@ fn named_routes_with_a_host_keep_working() {
 fn labels_of_a_container_are_misplaced_unless_the_service_has_them_too() {
     for label in ["skep.route=a.test", "skep.backup.dump=pg_dump", "skep.route.allow=::1"] {
         let spec = service("", label);
-        let found = Vec::from_iter(mistakes::of_service(&spec).map(|mistake| (mistake.kind, mistake.is_unsafe)));
+        let found: Vec<_> =
+            mistakes::of_service(&spec).map(|mistake| (mistake.kind, mistake.is_unsafe)).into_iter().collect();
         assert_eq!(found, [(Kind::Misplaced, false)], "{label}");
         assert_eq!(messages(&service(label, label)), [""; 0]);
     }

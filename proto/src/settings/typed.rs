@@ -17,7 +17,7 @@ impl Type {
         };
         let stored = match self {
             // This changes only what no release accepts.
-            Self::Routes => Vec::from_iter(text.split(',').map(address)).join(","),
+            Self::Routes => text.split(',').map(address).collect::<Vec<_>>().join(","),
             Self::Filter(Syntax::AuthUrl) => forward_auth::stored(text)?,
             _ if is_stored(text) => return None,
             _ => self.rewritten(text.trim()).filter(|stored| is_stored(stored))?,
@@ -28,7 +28,7 @@ impl Type {
     fn rewritten(self, text: &str) -> Option<String> {
         let list = |text: &str| {
             let items = text.split(|c: char| c == ',' || c.is_whitespace());
-            Vec::from_iter(items.filter(|item| !item.is_empty())).join(",")
+            items.filter(|item| !item.is_empty()).into_iter().collect::<Vec<_>>().join(",")
         };
         Some(match self {
             Self::Flag => parse_flag(text).or_else(|| ["0", "1"].contains(&text).then_some(text == "1"))?.to_string(),

@@ -311,7 +311,9 @@ fn print(arguments: &[&Value]) -> Result<String, String> {
 }
 
 fn printf(format: &str, arguments: &[&Value]) -> Result<String, String> {
-    let (mut out, mut next, mut chars) = (String::new(), arguments.iter(), format.chars());
+    let mut out = String::new();
+    let mut next = arguments.iter();
+    let mut chars = format.chars();
     while let Some(c) = chars.next() {
         if c != '%' {
             out.push(c);

@@ -34,7 +34,9 @@ const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Splits a template into pieces, and applies trim markers.
 pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
-    let (mut pieces, mut at, mut trim) = (Vec::new(), 0, false);
+    let mut pieces = Vec::new();
+    let mut at = 0;
+    let mut trim = false;
     while let Some(open) = text[at..].find("{{").map(|found| at + found) {
         let mut start = open + 2;
         let trims_before = text[start..].starts_with('-') && text[start + 1..].starts_with(SPACE);
@@ -55,7 +57,8 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
         }
         let (tokens, end, trims_after) = tokens(text, open, start)?;
         pieces.push(Piece::Action(open, tokens));
-        (at, trim) = (end, trims_after);
+        at = end;
+        trim = trims_after;
     }
     push_text(&mut pieces, &text[at..], trim, false);
     Ok(pieces)
@@ -118,7 +121,8 @@ fn is_word(c: char) -> bool {
 }
 
 fn field(rest: &str, at: usize) -> Result<(Kind, usize), TemplateError> {
-    let (mut path, mut len) = (Vec::new(), 0);
+    let mut path = Vec::new();
+    let mut len = 0;
     while rest[len..].starts_with('.') {
         let name = &rest[len + 1..];
         let end = name.find(|c| !is_word(c)).unwrap_or(name.len());

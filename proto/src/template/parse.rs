@@ -136,7 +136,8 @@ fn branches(
     first: Pipeline,
     depth: usize,
 ) -> Result<Node, TemplateError> {
-    let (mut branches, mut condition) = (Vec::new(), first);
+    let mut branches = Vec::new();
+    let mut condition = first;
     loop {
         let (body, end) = nodes(pieces, depth + 1)?;
         branches.push((condition, body));

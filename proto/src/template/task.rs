@@ -128,7 +128,8 @@ pub fn expand(container: &ContainerSpec, context: &TaskContext) -> Result<Contai
 /// # Errors
 /// The first error.
 pub fn expand_all(containers: &[ContainerSpec], context: &TaskContext) -> Result<Vec<ContainerSpec>, ExpandError> {
-    let (root, mut budget) = (context.root(), Budget::new(MAX_TASK_BYTES));
+    let root = context.root();
+    let mut budget = Budget::new(MAX_TASK_BYTES);
     containers.iter().map(|container| expand_container(container, &root, &mut budget)).collect()
 }
 
@@ -156,7 +157,9 @@ fn expand_container(
     for mount in &mut expanded.mounts {
         texts.push(("mounts", &mut mount.source));
         if let Some(volume) = &mut mount.volume {
-            texts.extend(is_of_pod.then_some(("mounts", &mut volume.subpath)));
+            if is_of_pod {
+                texts.push(("mounts", &mut volume.subpath));
+            }
             texts.extend(volume.labels.values_mut().map(|value| ("mounts", value)));
             if let Some(driver) = &mut volume.driver {
                 texts.extend(driver.options.values_mut().map(|value| ("mounts", value)));

@@ -31,7 +31,7 @@ impl Floor {
 
     /// The seconds until so many containers run, two for each processor at a time.
     pub fn start(&self, count: usize) -> f64 {
-        let names = Vec::from_iter((0..count).map(|number| self.bundle(number, &["/bin/sleep", "1000000"])));
+        let names: Vec<_> = (0..count).map(|number| self.bundle(number, &["/bin/sleep", "1000000"])).collect();
         let lanes = 2 * std::thread::available_parallelism().unwrap().get();
         let began = Instant::now();
         std::thread::scope(|scope| {
@@ -54,7 +54,8 @@ impl Floor {
     }
 
     fn bundle(&self, number: usize, command: &[&str]) -> String {
-        let (name, mut config) = (format!("c{number}"), self.config.clone());
+        let name = format!("c{number}");
+        let mut config = self.config.clone();
         config["process"]["args"] = json!(command);
         config["linux"]["cgroupsPath"] =
             json!(format!("/{}/{name}", crate::engine::cgroup(self.dir.parent().unwrap())));

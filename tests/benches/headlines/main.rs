@@ -89,7 +89,8 @@ fn main() {
     say("idle");
     sleep(SETTLE);
     let idle_cpu = cpu_while(&engines, idle);
-    let (idle_memory, idle_anonymous) = (memory(&engines), anonymous_memory(&engines));
+    let idle_memory = memory(&engines);
+    let idle_anonymous = anonymous_memory(&engines);
 
     say("one replica, ten replicas, docker run");
     let one = starts(&mut engines, 1, runs);
@@ -97,7 +98,7 @@ fn main() {
     let run = in_turn(&mut engines, runs, Engine::run_once);
     let client = in_turn(&mut engines, runs, |engine| engine.docker_cli(&["ps"]));
     let floor = Floor::new(Path::new(dir));
-    let floor_of = |count| Vec::from_iter((0..runs.div_ceil(2)).map(|_| after_pause(|| floor.start(count))));
+    let floor_of = |count| (0..runs.div_ceil(2)).map(|_| after_pause(|| floor.start(count))).collect::<Vec<_>>();
     let floors = [floor_of(1), floor_of(10), floor_of(large), (0..runs).map(|_| floor.run_once()).collect()];
     let [floor_one, floor_ten, floor_large, floor_run] = floors;
     say("a Compose project");
@@ -114,7 +115,8 @@ fn main() {
     }
     say("after the tasks");
     sleep(idle);
-    let (memory_after, anonymous_after) = (memory(&engines), anonymous_memory(&engines));
+    let memory_after = memory(&engines);
+    let anonymous_after = anonymous_memory(&engines);
 
     say("requests");
     let create = in_turn(&mut engines, 1, |engine| requests::create(engine, services / 2)).map(|times| times.concat());

@@ -14,7 +14,8 @@ const FILE: usize = 50_000;
 
 /// The seconds of `docker run` with an image of so many megabytes that the engine lacks, and of its `docker load`.
 pub fn measure(engines: &mut [Engine; 2], runs: usize, megabytes: usize) -> [Pair; 2] {
-    let (registry, dir) = (Registry::start(), tempfile::tempdir().unwrap());
+    let registry = Registry::start();
+    let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("image.tar");
     let archive = archive.to_str().unwrap();
     let host = |engine: &Engine| format!("{}:{}", engine.gateway(), registry.port());
@@ -43,8 +44,10 @@ pub fn measure(engines: &mut [Engine; 2], runs: usize, megabytes: usize) -> [Pai
 }
 
 fn publish(engine: &Engine, image: &str, megabytes: usize, archive: &str) {
-    let (dir, mut random) = (tempfile::tempdir().unwrap(), File::open("/dev/urandom").unwrap());
-    let (mut dockerfile, mut content) = (format!("FROM {IMAGE}\n"), vec![0; FILE]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut random = File::open("/dev/urandom").unwrap();
+    let mut dockerfile = format!("FROM {IMAGE}\n");
+    let mut content = vec![0; FILE];
     for layer in 0..LAYERS {
         let folder = dir.path().join(layer.to_string());
         fs::create_dir(&folder).unwrap();

@@ -28,7 +28,8 @@ pub fn change_a_line(engine: &mut Engine) -> f64 {
 
 /// Deploys two versions of a new project, whose files `write` makes, and removes it.
 fn two_versions(engine: &mut Engine, flags: &[&str], write: impl Fn(&Path, &str)) -> [f64; 2] {
-    let (parent, name) = (tempfile::tempdir().unwrap(), engine.new_name());
+    let parent = tempfile::tempdir().unwrap();
+    let name = engine.new_name();
     let dir = parent.path().join(&name);
     fs::create_dir(&dir).unwrap();
     let times = ["first", "second"].map(|version| {
@@ -43,7 +44,8 @@ fn two_versions(engine: &mut Engine, flags: &[&str], write: impl Fn(&Path, &str)
 
 fn deploy(engine: &Engine, dir: &Path, flags: &[&str], version: &str) -> f64 {
     let arguments: &[&str] = if engine.is_skep() { &["apply"] } else { &["up", "--detach"] };
-    let (mut command, site) = (client(engine, dir), format!("{}:{PORT}", engine.address()));
+    let mut command = client(engine, dir);
+    let site = format!("{}:{PORT}", engine.address());
     let began = Instant::now();
     std::thread::scope(|scope| {
         // `skep apply` keeps running after the site answers.

@@ -52,7 +52,8 @@ pub fn print(rows: &[Row]) {
     for Row { name, unit, values, floor } in rows {
         let floor = if floor.is_empty() { String::new() } else { text(median(floor), *unit) };
         let [skep, docker] = values.each_ref().map(|values| median(values));
-        let (runs, ratio) = (values[0].len(), docker / skep);
+        let runs = values[0].len();
+        let ratio = docker / skep;
         println!("| {name} | {} | {} | {ratio:.1} | {floor} | {runs} |", text(skep, *unit), text(docker, *unit));
     }
     println!("{NOTES}");

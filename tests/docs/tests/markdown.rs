@@ -44,11 +44,13 @@ fn links_and_headings_in_code_do_not_count() {
 /// Every Markdown file with its text, but those in build output and hidden folders.
 fn pages() -> Vec<(PathBuf, String)> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in the workspace");
-    let (mut folders, mut pages) = (vec![top.to_owned()], Vec::new());
+    let mut folders = vec![top.to_owned()];
+    let mut pages = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("the repository can be read") {
             let entry = entry.expect("the repository can be read");
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 if name != "target" && !name.starts_with('.') {
                     folders.push(path);

@@ -6,7 +6,8 @@ use skep_proto::model::{Document, DocumentId, Meta};
 
 pub fn check(input: &[u8]) {
     let (path, content) = input.split_at(input.iter().position(|byte| *byte == b' ').unwrap_or_default());
-    let (path, content) = (String::from_utf8_lossy(path).into_owned(), SecretData(content.to_vec().into()));
+    let path = String::from_utf8_lossy(path).into_owned();
+    let content = SecretData(content.to_vec().into());
     let document = Document { id: DocumentId(1), meta: Meta::default(), path, content };
     if document.check().is_ok() && Kind::of(&document).is_some() {
         assert!(document.content.0.trim_ascii().ends_with(b"}"));

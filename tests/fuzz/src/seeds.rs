@@ -16,7 +16,11 @@ fn files(folder: impl AsRef<Path>, suffix: &str) -> Seeds {
     paths.sort_unstable();
     let read = |path: &Path| match path.is_dir() {
         true => files(path, suffix),
-        false => Vec::from_iter(std::fs::read(path).ok().filter(|_| path.to_string_lossy().ends_with(suffix))),
+        false => std::fs::read(path)
+            .ok()
+            .filter(|_| path.to_string_lossy().ends_with(suffix))
+            .into_iter()
+            .collect::<Vec<_>>(),
     };
     paths.iter().flat_map(|path| read(path)).collect()
 }

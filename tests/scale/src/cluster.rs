@@ -163,7 +163,8 @@ impl Cluster {
             let services = services.as_array().map(Vec::as_slice).unwrap_or_default();
             let count = |field: &str| services.iter().filter_map(|s| s["ServiceStatus"][field].as_u64()).sum::<u64>();
             let is_whole = |s: &Value| s["ServiceStatus"]["RunningTasks"] == s["ServiceStatus"]["DesiredTasks"];
-            let (running, desired) = (count("RunningTasks"), count("DesiredTasks"));
+            let running = count("RunningTasks");
+            let desired = count("DesiredTasks");
             ensure!(services.iter().all(is_whole), "{running} of {desired} do");
             sum = running;
             Ok(())

@@ -100,7 +100,8 @@ fn readers(
 
 /// Percent of a CPU that a process uses while `work` runs once a second.
 fn used(pid: u64, time: Duration, mut work: impl FnMut()) -> f64 {
-    let (began, before) = (Instant::now(), process::cpu(pid));
+    let began = Instant::now();
+    let before = process::cpu(pid);
     for second in 1..=time.as_secs().max(1) {
         work();
         std::thread::sleep(Duration::from_secs(second).saturating_sub(began.elapsed()));

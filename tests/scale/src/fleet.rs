@@ -34,7 +34,8 @@ impl Fleet {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let sample = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let joining = stream::iter(1..=count).map(|number| {
-            let (access, runtime) = (access.clone(), if number <= FULL { &sample } else { &runtime });
+            let access = access.clone();
+            let runtime = if number <= FULL { &sample } else { &runtime };
             async move { runtime.spawn(async move { SimulatedNode::join(number, &access).await }).await? }
         });
         let nodes = runtime.block_on(joining.buffer_unordered(PARALLEL).try_collect())?;
@@ -83,7 +84,8 @@ impl Fleet {
     /// Has so many tasks fail, each on another node.
     pub fn fail_tasks(&self, count: usize) {
         self.runtime.block_on(async {
-            let (mut failed, mut tries) = (0, 0);
+            let mut failed = 0;
+            let mut tries = 0;
             while failed < count && tries < self.nodes.len() {
                 let next = self.next.fetch_add(1, Ordering::Relaxed) % self.nodes.len();
                 failed += usize::from(self.nodes[next].fail_task().await);

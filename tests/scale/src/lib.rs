@@ -48,7 +48,8 @@ pub struct Report {
 
 impl Report {
     fn row(&mut self, name: impl Into<String>, value: impl Into<String>) {
-        let (name, value) = (name.into(), value.into());
+        let name = name.into();
+        let value = value.into();
         eprintln!("{name}: {value}");
         self.rows.push((name, value));
     }
@@ -200,7 +201,8 @@ fn lose_nodes(
     leader: &str,
     count: usize,
 ) -> anyhow::Result<()> {
-    let (before, running) = (cluster.tasks(leader)?, fleet.running());
+    let before = cluster.tasks(leader)?;
+    let running = fleet.running();
     let watch = Stopwatch::start(cluster);
     let gone = fleet.vanish(count);
     fleet.wait_for_tasks(running).with_context(|| {

@@ -62,8 +62,10 @@ fn usage(report: &mut Report, cluster: &mut Cluster, time: Duration) -> anyhow::
         report.row(format!("its {name}, idle"), format!("{}, {used:.1} % of a CPU", mebibytes(process::memory(pid))));
     }
     let count = |words: &str| anyhow::Ok(cluster.lab.lab(&format!("exec {NODE} -- {words}"))?.lines().count());
-    let (routes, neighbours) = (count("ip route show table all")?, count("ip neighbour show nud all")?);
-    let (forwarding, rules) = (count("bridge fdb show")?, count("nft list ruleset")?);
+    let routes = count("ip route show table all")?;
+    let neighbours = count("ip neighbour show nud all")?;
+    let forwarding = count("bridge fdb show")?;
+    let rules = count("nft list ruleset")?;
     let tables =
         format!("{routes} routes, {neighbours} neighbours, {forwarding} FDB entries, {rules} lines of nftables");
     report.row("its kernel", tables);

@@ -60,7 +60,8 @@ pub enum Source {
 
 impl Shell {
     pub async fn apply(&self, source: Source, flags: ApplyFlags) -> anyhow::Result<Output> {
-        let (revisions, mut output) = (self.stacks.revisions(STACK).await?, Vec::new());
+        let revisions = self.stacks.revisions(STACK).await?;
+        let mut output = Vec::new();
         let prune = match source {
             _ if flags.prune => Prune::Labelled,
             Source::Swarm(_) => Prune::Nothing,
@@ -100,7 +101,8 @@ impl Shell {
         flags: &ApplyFlags,
         mut output: Output,
     ) -> anyhow::Result<Output> {
-        let (how, accepted_losses) = (How { force: flags.force, prune }, flags.accept_loss.iter().cloned().collect());
+        let how = How { force: flags.force, prune };
+        let accepted_losses = flags.accept_loss.iter().cloned().collect();
         self.cluster.journal.lock().clear();
         let answer = match self.stacks.apply(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await
         {
@@ -109,7 +111,9 @@ impl Shell {
             Err(error) => return Ok(vec![format!("error: {error}")]),
         };
         let Answer { text, warnings, refusals, accepted, .. } = answer;
-        output.extend((!flags.quiet && refusals.is_empty()).then_some(text));
+        if !flags.quiet && refusals.is_empty() {
+            output.push(text);
+        }
         output.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
         output.extend(refusals.iter().map(|refusal| format!("refused: {}", refusal.message)));
         let Some(accepted) = accepted else { return Ok(output) };
@@ -133,7 +137,8 @@ impl Shell {
         revisions: &[Revision],
         output: &mut Output,
     ) -> Result<Request, String> {
-        let (is_swarm, is_commit) = (matches!(source, Source::Swarm(_)), matches!(source, Source::Commit));
+        let is_swarm = matches!(source, Source::Swarm(_));
+        let is_commit = matches!(source, Source::Commit);
         let environment = match source {
             Source::Files(variables) | Source::Swarm(variables) => variables,
             Source::Commit => BTreeMap::new(),
@@ -149,7 +154,8 @@ impl Shell {
             Ok(Input { name: name.clone(), text, directory: self.directory.clone() })
         };
         let inputs: Vec<Input> = flags.file.iter().map(input).collect::<Result<_, String>>()?;
-        let (directory, profiles) = (self.directory.clone(), flags.profile.clone());
+        let directory = self.directory.clone();
+        let profiles = flags.profile.clone();
         let options =
             Options { stack: Some(STACK.into()), directory, environment, profiles, is_swarm, ..Options::default() };
         let options = Options { stored: values.variables, domain: values.domain, ..options };
@@ -157,10 +163,10 @@ impl Shell {
         if !flags.service.is_empty() {
             stack.select(&flags.service).map_err(|error| error.to_string())?;
         }
-        stack
-            .checkout
-            .iter_mut()
-            .for_each(|checkout| (checkout.is_commit, checkout.is_pushed) = (is_commit, is_commit));
+        stack.checkout.iter_mut().for_each(|checkout| {
+            checkout.is_commit = is_commit;
+            checkout.is_pushed = is_commit;
+        });
         output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));
         let request = Request::of(&stack, flags.file.join(", "), revisions.last());
         Ok(Request { unattended: is_commit.then(Unattended::default), ..request })

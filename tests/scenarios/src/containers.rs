@@ -51,13 +51,15 @@ struct Run {
 
 impl Engine {
     pub fn new(id: NodeId, cluster: Arc<Cluster>, programs: Arc<Mutex<Programs>>) -> Arc<Self> {
-        let (node, runs, volumes) = (FakeNode::new(OPERATION), Mutex::default(), Mutex::default());
+        let node = FakeNode::new(OPERATION);
+        let runs = Mutex::default();
+        let volumes = Mutex::default();
         Arc::new_cyclic(|own| Self { own: own.clone(), id, node, cluster, programs, runs, volumes })
     }
 
     /// Ends the programs of a service, or all, as an event from outside would.
     pub fn end_all(&self, service: Option<&str>, code: i32, cause: Cause) -> usize {
-        let mut units = Vec::from_iter(self.runs.lock().values().map(|run| run.unit.clone()));
+        let mut units: Vec<_> = self.runs.lock().values().map(|run| run.unit.clone()).into_iter().collect();
         units.retain(|unit| service.is_none_or(|service| unit.spec.service_name == service));
         units.iter().for_each(|unit| self.end(unit, Exit { code, cause: Some(cause), ..Exit::default() }));
         units.len()
@@ -69,13 +71,13 @@ impl Engine {
 
     /// The open ports in the network namespace of each running container.
     pub fn listening(&self) -> BTreeMap<String, BTreeSet<u16>> {
-        let tasks = Vec::from_iter(self.runs.lock().keys().copied());
+        let tasks: Vec<_> = self.runs.lock().keys().copied().into_iter().collect();
         tasks.into_iter().map(|task| (ContainerId::of_task(task, 0).to_string(), self.ports(task))).collect()
     }
 
     /// The routes of those pages that its containers answer without an error.
     pub fn answered(&self, pages: &BTreeMap<String, Vec<Page>>) -> BTreeMap<String, BTreeSet<String>> {
-        let tasks = Vec::from_iter(self.runs.lock().keys().copied());
+        let tasks: Vec<_> = self.runs.lock().keys().copied().into_iter().collect();
         let of_task = |task| {
             let (id, pages) = pages.get_key_value(&ContainerId::of_task(task, 0).to_string())?;
             let good = pages.iter().filter(|page| self.status(task, page).is_some_and(|status| status < 500));
@@ -92,7 +94,8 @@ impl Engine {
     }
 
     fn ports(&self, task: TaskId) -> BTreeSet<u16> {
-        let (runs, journal) = (self.runs.lock(), self.cluster.journal.lock());
+        let runs = self.runs.lock();
+        let journal = self.cluster.journal.lock();
         let network = runs.get(&task).map(|run| run.network);
         let open = runs.iter().filter(|(id, run)| Some(run.network) == network && journal.is_open(**id));
         open.filter_map(|(_, run)| Some(run.program.listens?.0)).collect()
@@ -111,7 +114,8 @@ impl Engine {
     }
 
     fn note(&self, unit: &TaskUnit, what: &str) {
-        let (service, image) = (&unit.spec.service_name, &unit.spec.task.containers[0].image);
+        let service = &unit.spec.service_name;
+        let image = &unit.spec.task.containers[0].image;
         let slot = if unit.task.slot > 1 { format!(".{}", unit.task.slot) } else { String::new() };
         let step = if skep_proto::model::pre_deploy::is_step(unit.task.spec.version) { " pre-deploy" } else { "" };
         let text = format!("{service}{slot}{step} ({image}) {what}");
@@ -119,7 +123,8 @@ impl Engine {
     }
 
     fn launch(&self, unit: &TaskUnit) {
-        let (id, program) = (unit.task.id, self.program(unit));
+        let id = unit.task.id;
+        let program = self.program(unit);
         let (Some(own), network) = (self.own.upgrade(), self.network_of(unit).unwrap_or(id)) else { return };
         if check_of(unit).is_some() {
             self.node.set_health(id, HealthStatus::Starting);
@@ -159,13 +164,16 @@ impl Engine {
     /// As Docker: failures in the start period do not count, and the first success ends that period.
     async fn check(&self, task: TaskId, check: &Healthcheck, program: &Program) {
         let or = |time: Duration, default| if time.is_zero() { default } else { time };
-        let (began, mut failures, mut was_healthy) = (Instant::now(), 0, false);
+        let began = Instant::now();
+        let mut failures = 0;
+        let mut was_healthy = false;
         while !was_healthy || program.healthy.end != Duration::MAX {
             let is_starting = !was_healthy && began.elapsed() < check.start_period;
             sleep(if is_starting { or(check.start_interval, START_INTERVAL) } else { or(check.interval, INTERVAL) })
                 .await;
             if program.healthy.contains(&began.elapsed()) {
-                (failures, was_healthy) = (0, true);
+                failures = 0;
+                was_healthy = true;
                 self.node.set_health(task, HealthStatus::Healthy);
             } else if !is_starting {
                 failures += 1;
@@ -283,8 +291,14 @@ impl Executor for Engine {
 
     /// The containers in its network namespace end with it.
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
-        let joined =
-            Vec::from_iter(self.runs.lock().values().filter(|run| run.network == task).map(|run| run.unit.clone()));
+        let joined: Vec<_> = self
+            .runs
+            .lock()
+            .values()
+            .filter(|run| run.network == task)
+            .map(|run| run.unit.clone())
+            .into_iter()
+            .collect();
         for unit in joined {
             self.note(&unit, "loses its network");
             self.end(&unit, Exit { code: 143, is_interrupted: true, ..Exit::default() });

@@ -47,7 +47,8 @@ impl Machines {
     pub async fn follow_orders(&self, cluster: &Cluster) {
         let mut settled = cluster.settled.subscribe();
         loop {
-            let (state, mut has_orders) = (Arc::clone(&settled.borrow_and_update()), false);
+            let state = Arc::clone(&settled.borrow_and_update());
+            let mut has_orders = false;
             for machine in self.all.iter().filter(|one| one.is_on()) {
                 has_orders |= self.work(machine, &state, cluster);
             }
@@ -58,9 +59,9 @@ impl Machines {
     /// Returns whether the machine has any orders.
     fn work(&self, machine: &Machine, state: &State, cluster: &Cluster) -> bool {
         let orders = orders::of_node(state, machine.id);
-        let mut transfers = Vec::from_iter(orders.volumes.iter().filter_map(|order| self.play_role(machine, order)));
+        let mut transfers: Vec<_> = orders.volumes.iter().filter_map(|order| self.play_role(machine, order)).collect();
         transfers.extend(orders.standbys.iter().flat_map(|order| self.stand_by(machine, order)));
-        let mut volumes = Vec::from_iter(machine.engine.volumes.lock().keys().cloned());
+        let mut volumes: Vec<_> = machine.engine.volumes.lock().keys().cloned().into_iter().collect();
         if machine.disk.lock().condition == Condition::Failed {
             volumes.clear();
         }
@@ -68,7 +69,8 @@ impl Machines {
         if known.is_some_and(|known| (&known.transfers, &known.local_volumes) != (&transfers, &volumes)) {
             cluster.change(|world| {
                 world.update_node(machine.id, |node| {
-                    (node.description.transfers, node.description.local_volumes) = (transfers, volumes);
+                    node.description.transfers = transfers;
+                    node.description.local_volumes = volumes;
                 });
             });
         }
@@ -106,9 +108,11 @@ impl Machines {
 
     fn stand_by(&self, machine: &Machine, order: &StandbyOrder) -> Vec<TransferReport> {
         if let Some(epoch) = order.fence {
-            return Vec::from_iter(take_over(machine, order, epoch));
+            return take_over(machine, order, epoch).into_iter().collect::<Vec<_>>();
         }
-        let (first, source, mut disk) = (&order.volumes[0], self.source(order.owner), machine.disk.lock());
+        let first = &order.volumes[0];
+        let source = self.source(order.owner);
+        let mut disk = machine.disk.lock();
         if disk.condition != Condition::Sound {
             return vec![TransferReport::failed(first, order.epoch, "its disk takes no writes")];
         }
@@ -131,8 +135,10 @@ impl Machines {
 }
 
 fn take_over(machine: &Machine, order: &StandbyOrder, epoch: u64) -> Option<TransferReport> {
-    let (first, mut disk) = (&order.volumes[0], machine.disk.lock());
-    let (round, fenced_at) = (disk.copies.get(first).cloned(), *disk.fences.entry(epoch).or_insert_with(Instant::now));
+    let first = &order.volumes[0];
+    let mut disk = machine.disk.lock();
+    let round = disk.copies.get(first).cloned();
+    let fenced_at = *disk.fences.entry(epoch).or_insert_with(Instant::now);
     if order.is_promoted && disk.condition == Condition::Sound {
         machine.engine.volumes.lock().extend(round?.volumes);
         return Some(TransferReport::new(first, epoch, TransferStage::Received));

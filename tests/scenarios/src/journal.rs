@@ -58,7 +58,7 @@ impl Journal {
     /// The events of these services, or of all. A loop of restarts shows its first round only, because the number of
     /// its rounds is no rule.
     pub fn lines(&self, services: &[String]) -> Vec<String> {
-        let mut events = Vec::from_iter(&self.events);
+        let mut events: Vec<_> = self.events.iter().collect();
         events.retain(|event| services.is_empty() || services.contains(&event.service));
         events.sort_by_key(|event| (event.at, &event.service));
         let mut seen = BTreeSet::new();

@@ -72,7 +72,7 @@ impl Machines {
                 power,
             }
         };
-        let all = Vec::from_iter(names.iter().zip(1..).map(machine));
+        let all: Vec<_> = names.iter().zip(1..).map(machine).collect();
         all.iter().for_each(Machine::boot);
         Self { all, programs }
     }
@@ -96,7 +96,8 @@ fn join(name: &str, number: u8, cluster: &Cluster) -> NodeId {
             own.platform = Platform { architecture: "x86_64".into(), os: "linux".into() };
             own.plugins = plugins.map(|(kind, name)| (kind.to_owned(), name.to_owned())).into();
             own.wireguard = Some(WireGuard { port: 51820, key: [number; 32], next: None });
-            (own.data_path, own.cluster_version) = (vec![address], CLUSTER_VERSION);
+            own.data_path = vec![address];
+            own.cluster_version = CLUSTER_VERSION;
         })
     })
 }
@@ -112,7 +113,8 @@ impl Machine {
         let desired =
             Arc::new(Desired::new(AssignmentSet::from(&loaded), state, Arc::clone(&reports), Files::default()));
         let cluster = Arc::clone(&self.cluster);
-        let (executor, clock) = (self.engine.clone(), Arc::new(move || cluster.now()));
+        let executor = self.engine.clone();
+        let clock = Arc::new(move || cluster.now());
         let deps = Arc::new(Deps { node: self.id, executor, clock, reports, desired });
         let mut tasks = JoinSet::new();
         tasks.spawn(writer.run());
@@ -123,7 +125,9 @@ impl Machine {
     }
 
     pub fn lose_power(&self) {
-        let (cluster, id, mut tasks) = (Arc::clone(&self.cluster), self.id, JoinSet::new());
+        let cluster = Arc::clone(&self.cluster);
+        let id = self.id;
+        let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             tokio::time::sleep(UNTIL_DOWN).await;
             set_state(&cluster, id, NodeState::Down, "heartbeat failure");
@@ -134,11 +138,17 @@ impl Machine {
 }
 
 fn set_state(cluster: &Cluster, id: NodeId, state: NodeState, message: &str) {
-    cluster.change(|world| world.update_node(id, |node| (node.state, node.message) = (state, message.into())));
+    cluster.change(|world| {
+        world.update_node(id, |node| {
+            node.state = state;
+            node.message = message.into();
+        })
+    });
 }
 
 async fn keep_session(cluster: Arc<Cluster>, agent: Arc<Deps>) {
-    let (mut settled, mut sent) = (cluster.settled.subscribe(), Vec::new());
+    let mut settled = cluster.settled.subscribe();
+    let mut sent = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -162,7 +172,7 @@ fn record(cluster: &Cluster, batch: &[StatusReport]) {
         let state = world.view();
         let changes =
             batch.iter().filter_map(|report| state.report_status(state.reference(report.task)?, &report.status));
-        let groups = Vec::from_iter(changes.map(Group::of));
+        let groups: Vec<_> = changes.map(Group::of).into_iter().collect();
         if !groups.is_empty() {
             world.propose(groups);
         }

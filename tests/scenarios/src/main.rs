@@ -62,7 +62,8 @@ fn find(path: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 
 /// Returns the failures, by the names of their files.
 fn run_all(files: &[PathBuf], record: bool) -> Vec<String> {
-    let (waiting, failures) = (Mutex::new(files.iter()), Mutex::new(Vec::new()));
+    let waiting = Mutex::new(files.iter());
+    let failures = Mutex::new(Vec::new());
     let next = || waiting.lock().next();
     let work = || {
         while let Some(path) = next() {

@@ -77,7 +77,7 @@ impl Program {
             Some((clause, time)) => (clause, duration(time)?),
             None => (clause, Duration::ZERO),
         };
-        match Vec::from_iter(clause.split(' '))[..] {
+        match clause.split(' ').collect::<Vec<_>>()[..] {
             ["works"] => {}
             ["listens", "on", port] => self.listens = Some((port.parse()?, after)),
             ["never", "listens"] => self.listens = None,

@@ -45,7 +45,8 @@ impl Script {
     /// The first step whose output differs.
     pub fn difference(&self, actual: &Self) -> Option<String> {
         let (expected, actual) = self.0.iter().zip(&actual.0).find(|(expected, actual)| expected != actual)?;
-        let mark = |sign: char, step: &Step| String::from_iter(step.body.iter().map(|line| format!("\n{sign} {line}")));
+        let mark =
+            |sign: char, step: &Step| step.body.iter().map(|line| format!("\n{sign} {line}")).collect::<String>();
         Some(format!("line {}: {}{}{}", expected.number, expected.line, mark('-', expected), mark('+', actual)))
     }
 }

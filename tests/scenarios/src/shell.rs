@@ -49,9 +49,9 @@ pub struct Shell {
 pub async fn play(script: &Script) -> anyhow::Result<Script> {
     let first = script.0.iter().find(|step| !step.is_remark());
     let nodes = first.and_then(|step| step.line.strip_prefix("nodes ")).unwrap_or(USUAL_NODES);
-    let nodes = Vec::from_iter(nodes.split(' '));
+    let nodes: Vec<_> = nodes.split(' ').collect();
     ensure!(nodes.iter().any(|name| name.starts_with('m')), "one node must be a manager, such as m1");
-    ensure!(BTreeSet::from_iter(&nodes).len() == nodes.len(), "two nodes have the same name");
+    ensure!(nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len(), "two nodes have the same name");
     let cluster = Arc::new(Cluster::new());
     let machines = Arc::new(Machines::start(&nodes, &cluster));
     let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
@@ -97,11 +97,11 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
 
 impl Shell {
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
-        match Vec::from_iter(step.line.split(' '))[..] {
+        match step.line.split(' ').collect::<Vec<_>>()[..] {
             ["nodes", ..] => bail!("`nodes` must be the first step"),
             ["image", ..] => self.machines.programs.lock().add(&step.line["image ".len()..])?,
             ["$", ref words @ ..] => {
-                let variables = Vec::from_iter(words.iter().map_while(|word| word.split_once('=')));
+                let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
                 let command = &words[variables.len()..];
                 let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
                 return self.command(command, variables).await;
@@ -184,13 +184,14 @@ impl Shell {
             _ => {
                 let refusal = self.change_by_hand(words).await?.err();
                 tokio::time::sleep(TYPING).await;
-                Vec::from_iter(refusal.map(|error| format!("error: {error}")))
+                refusal.map(|error| format!("error: {error}")).into_iter().collect::<Vec<_>>()
             }
         })
     }
 
     pub fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
-        let (state, path) = (self.cluster.state(), Stack::path(STACK));
+        let state = self.cluster.state();
+        let path = Stack::path(STACK);
         let mut stack = state.stack(STACK)?;
         edit(&mut stack);
         let draft = Draft::new(state.document(&path).as_deref(), path, stack.content());
@@ -271,7 +272,9 @@ impl Shell {
         for service in state.services().iter().filter(|one| is_own(&one.spec.annotations.labels)) {
             self.remove(&service.spec.annotations.name)?;
         }
-        let (secrets, configs, networks) = (state.secrets(), state.configs(), state.networks());
+        let secrets = state.secrets();
+        let configs = state.configs();
+        let networks = state.networks();
         let secrets = secrets.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveSecret(one.id)));
         let configs = configs.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveConfig(one.id)));
         let networks = networks.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveNetwork(one.id)));

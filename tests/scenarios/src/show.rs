@@ -21,15 +21,19 @@ impl Shell {
 
     /// The tasks that are wanted or still run, or else the last one of a service.
     pub fn tasks(&self, with_nodes: bool) -> Output {
-        let (state, mut lines) = (self.cluster.state(), Vec::new());
+        let state = self.cluster.state();
+        let mut lines = Vec::new();
         for service in state.services() {
-            let (name, mut tasks) = (&service.spec.annotations.name, state.tasks_of(service.id));
+            let name = &service.spec.annotations.name;
+            let mut tasks = state.tasks_of(service.id);
             let last = tasks.iter().max_by_key(|task| task.meta.created_at).cloned();
             tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
             if tasks.is_empty() {
                 tasks.extend(last.filter(|task| task.desired != TaskState::Remove));
             }
-            lines.extend(tasks.is_empty().then(|| format!("{name}: no task")));
+            if tasks.is_empty() {
+                lines.push(format!("{name}: no task"));
+            }
             for task in tasks {
                 let node = task.node.and_then(|id| state.node(id)).filter(|_| with_nodes);
                 let node = node.map(|node| format!(" on {}", node.description.hostname)).unwrap_or_default();
@@ -60,12 +64,14 @@ impl Shell {
     }
 
     pub fn protection(&self) -> Output {
-        let (exposure, now) = (Exposure::of(&*self.cluster.state(), STACK), self.cluster.now());
+        let exposure = Exposure::of(&*self.cluster.state(), STACK);
+        let now = self.cluster.now();
         exposure.data.iter().map(|one| format!("{} on {}: {}", one.name, one.node, one.loss_with_node(now))).collect()
     }
 
     pub fn findings(&self) -> Output {
-        let (state, mut managers) = (self.cluster.state(), BTreeMap::<_, ManagerStatus>::new());
+        let state = self.cluster.state();
+        let mut managers = BTreeMap::<_, ManagerStatus>::new();
         for machine in &self.machines.all {
             let Some(membership) = state.node(machine.id).and_then(|node| node.manager) else { continue };
             let reachable = machine.is_on();
@@ -73,8 +79,10 @@ impl Shell {
             managers.insert(machine.id, ManagerStatus { leader, reachable, lags: false, address: membership.address });
         }
         let found = findings::find(&Overview::new(&*state, &managers), &Outputs::new());
-        let mut lines = Vec::from_iter(found.iter().map(|one| format!("{:?}: {}", one.code, one.problem)));
-        lines.extend(lines.is_empty().then(|| "no findings".into()));
+        let mut lines: Vec<_> = found.iter().map(|one| format!("{:?}: {}", one.code, one.problem)).collect();
+        if lines.is_empty() {
+            lines.push("no findings".into());
+        }
         lines
     }
 }

@@ -33,7 +33,8 @@ pub struct Batch {
 impl Batch {
     /// Prints the failures and a summary; true if all is well.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let (began, reports) = (Instant::now(), self.run_all()?);
+        let began = Instant::now();
+        let reports = self.run_all()?;
         let elapsed = began.elapsed();
         let failed: Vec<_> = reports.iter().filter(|(_, report)| report.failure.is_some()).collect();
         if let Some((seed, report)) = failed.first() {
@@ -50,13 +51,15 @@ impl Batch {
         let faults: u64 = reports.values().map(|report| report.faults).sum();
         let digest = reports.values().fold(Sha256::new(), |all, report| all.chain_update(&report.digest)).finalize();
         println!("{elapsed:.1?} in {} processes", self.jobs.min(reports.len()));
-        let (seeds, digest) = (reports.len(), hex::encode(&digest[..8]));
+        let seeds = reports.len();
+        let digest = hex::encode(&digest[..8]);
         println!("{seeds} seeds, {} failed, {simulated} s simulated, {faults} faults, digest {digest}", failed.len());
         Ok(is_well)
     }
 
     fn run_all(&self) -> anyhow::Result<BTreeMap<u64, Report>> {
-        let (seeds, reports) = (Mutex::new(self.seeds.clone()), Mutex::new(BTreeMap::new()));
+        let seeds = Mutex::new(self.seeds.clone());
+        let reports = Mutex::new(BTreeMap::new());
         let next = || seeds.lock().next();
         let work = || -> anyhow::Result<()> {
             while let Some(seed) = next() {
@@ -79,11 +82,14 @@ impl Batch {
     fn explain(&self, seed: u64, report: &Report) -> anyhow::Result<()> {
         let invariant = |report: &Report| report.failure.as_ref().map(|failure| failure.invariant.clone());
         let mut kept = self.only.clone().unwrap_or_else(|| (0..Scenario::draw(seed, self.size).events.len()).collect());
-        let (mut timeline, mut is_shorter) = (report.timeline.clone(), self.only.is_some());
-        let (mut group, mut at) = (kept.len().div_ceil(2), 0);
+        let mut timeline = report.timeline.clone();
+        let mut is_shorter = self.only.is_some();
+        let mut group = kept.len().div_ceil(2);
+        let mut at = 0;
         for _ in 0..self.shrink {
             if at >= kept.len() {
-                (group, at) = (group / 2, 0);
+                group = group / 2;
+                at = 0;
             }
             if group == 0 || kept.is_empty() {
                 break;
@@ -91,7 +97,9 @@ impl Batch {
             let fewer = [&kept[..at], &kept[kept.len().min(at + group)..]].concat();
             let again = run_child(seed, self.size, Some(&fewer), None)?;
             if invariant(&again) == invariant(report) {
-                (kept, timeline, is_shorter) = (fewer, again.timeline, true);
+                kept = fewer;
+                timeline = again.timeline;
+                is_shorter = true;
             } else {
                 at += group;
             }

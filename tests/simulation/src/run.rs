@@ -233,7 +233,8 @@ impl Run<'_> {
             }
         }
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
-        let (settled, lags) = (index(&self.world), convergence::lags(&self.world));
+        let settled = index(&self.world);
+        let lags = convergence::lags(&self.world);
         let without_codes = convergence::without_codes(&self.world);
         self.world.is_settled = true;
         self.pass(QUIET)?;

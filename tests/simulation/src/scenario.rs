@@ -87,7 +87,8 @@ impl Scenario {
     pub fn draw(seed: u64, size: Option<Size>) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let managers = *[1, 3, 3, 3, 3, 5].choose(rng).expect("there are some");
-        let (workers, longest_delay) = (rng.random_range(1..=5), Duration::from_millis(rng.random_range(1..30)));
+        let workers = rng.random_range(1..=5);
+        let longest_delay = Duration::from_millis(rng.random_range(1..30));
         let Size { managers, workers } = size.unwrap_or(Size { managers, workers });
         let faults = Fault::value_variants().iter().filter(|_| rng.random_ratio(2, 5));
         let faults: Vec<Kind> = faults.copied().map(Kind::Fault).collect();
@@ -95,10 +96,12 @@ impl Scenario {
         let work: Vec<Kind> = work.copied().map(Kind::Operation).collect();
         let version = if rng.random_ratio(1, 4) { OLDEST_VERSION } else { CLUSTER_VERSION };
         let upgrades = if version < CLUSTER_VERSION { managers + workers + SPARES } else { 0 };
-        let (hardships, accidents) = (draw_hardships(rng), draw_accidents(rng));
+        let hardships = draw_hardships(rng);
+        let accidents = draw_accidents(rng);
         let usual = Operation::value_variants().iter().filter(|kind| kind.is_essential());
         let usual: Vec<Kind> = usual.copied().map(Kind::Operation).collect();
-        let (storm, later) = (Duration::ZERO..STORM, STORM..STORM + 2 * AROUND_ACCIDENT * accidents.len() as u32);
+        let storm = Duration::ZERO..STORM;
+        let later = STORM..STORM + 2 * AROUND_ACCIDENT * accidents.len() as u32;
         let mut events = Vec::new();
         for (kinds, count, time) in [
             (faults, rng.random_range(3..25), &storm),
@@ -120,8 +123,8 @@ impl Scenario {
             }));
         }
         events.sort_by_key(|event| event.at);
-        let (has_long_history, keeps_log) =
-            (rng.random_ratio(1, 8), rng.random_ratio(if accidents.is_empty() { 1 } else { 4 }, 8));
+        let has_long_history = rng.random_ratio(1, 8);
+        let keeps_log = rng.random_ratio(if accidents.is_empty() { 1 } else { 4 }, 8);
         let unshared_nodes = *[0, usize::MAX, managers + workers - 1].choose(rng).expect("there are some");
         let flaws = draw_flaws(rng);
         Self {
@@ -144,7 +147,7 @@ impl Scenario {
 fn draw_hardships(rng: &mut StdRng) -> Vec<Hardship> {
     let (deaths, others): (Vec<Hardship>, Vec<_>) = Hardship::value_variants().iter().partition(|one| one.is_death());
     let count = rng.random_range(1..=2);
-    let mut drawn = Vec::from_iter(others.sample(rng, count).copied());
+    let mut drawn: Vec<_> = others.sample(rng, count).copied().into_iter().collect();
     drawn.extend(deaths.choose(rng).filter(|_| rng.random_ratio(3, 4)));
     if rng.random_ratio(3, 5) { drawn } else { Vec::new() }
 }

@@ -112,11 +112,12 @@ impl Situation {
             );
         }
         let rotates = |state: &State| state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
-        found.extend((rotates(before) && !rotates(after)).then_some(Self::RootRotated));
-        found.extend(
-            (before.cluster_version().is_some() && before.cluster_version() < after.cluster_version())
-                .then_some(Self::NewClusterVersion),
-        );
+        if rotates(before) && !rotates(after) {
+            found.push(Self::RootRotated);
+        }
+        if before.cluster_version().is_some() && before.cluster_version() < after.cluster_version() {
+            found.push(Self::NewClusterVersion);
+        }
         let waits = |state: &State| {
             state.unplaced().filter_map(|(handle, _)| state.task_at(handle)).filter_map(|task| task.status.reason).any(
                 |reason| {
@@ -125,7 +126,9 @@ impl Situation {
                 },
             )
         };
-        found.extend((!waits(before) && waits(after)).then_some(Self::TaskWaitsForVolume));
+        if !waits(before) && waits(after) {
+            found.push(Self::TaskWaitsForVolume);
+        }
         found
     }
 }

@@ -98,7 +98,8 @@ pub fn changes(before: &State, after: &State) {
     if !TRACE.with_borrow(|trace| trace.is_printed) {
         return;
     }
-    let (old, new) = (summary(before), summary(after));
+    let old = summary(before);
+    let new = summary(after);
     for (id, text) in new.iter().filter(|(id, text)| old.get(*id) != Some(*text)) {
         eprintln!("{:8.3}     {text} {id}", sys::elapsed().as_secs_f64());
     }
@@ -109,8 +110,10 @@ pub fn changes(before: &State, after: &State) {
 
 fn summary(state: &State) -> BTreeMap<String, String> {
     let nodes = state.nodes().values().map(|node| {
-        let (name, raft_id) = (&node.description.hostname, node.manager.map(|manager| manager.raft_id));
-        let (role, availability) = (node.spec.role, node.spec.availability);
+        let name = &node.description.hostname;
+        let raft_id = node.manager.map(|manager| manager.raft_id);
+        let role = node.spec.role;
+        let availability = node.spec.availability;
         (node.id.to_string(), format!("node {name} {:?} {availability:?} {role:?} {raft_id:?}", node.state))
     });
     let services = state.services().values().map(|service| {

@@ -16,10 +16,12 @@ pub struct Builds(pub Vec<(String, u64)>);
 impl Builds {
     /// Builds until `stop`, from the image of [`crate::images::load_busybox`].
     pub fn run(lab: &Lab, seed: u64, stop: &AtomicBool) -> Self {
-        let (mut random, nodes, mut built) = (Random::new(seed ^ 0xb01d), lab.nodes(), Vec::new());
+        let mut random = Random::new(seed ^ 0xb01d);
+        let nodes = lab.nodes();
+        let mut built = Vec::new();
         for number in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let (node, file) =
-                (random.pick(&nodes), format!("FROM busybox:test\nRUN sleep 0.3 && echo {number} > /number\n"));
+            let node = random.pick(&nodes);
+            let file = format!("FROM busybox:test\nRUN sleep 0.3 && echo {number} > /number\n");
             if lab.docker_with_input(node, &format!("build -q -t chaos:{number} -"), &file).is_ok() {
                 built.push((node.clone(), number));
             }

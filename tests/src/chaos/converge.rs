@@ -43,7 +43,8 @@ pub fn check(lab: &Lab) -> anyhow::Result<()> {
     for manager in &managers[1..] {
         let mut other = api(lab, manager);
         for path in ["/services", "/configs", "/networks"] {
-            let (here, there) = (objects(&mut first, path)?, objects(&mut other, path)?);
+            let here = objects(&mut first, path)?;
+            let there = objects(&mut other, path)?;
             ensure!(here == there, "{manager} has other {path} than {}: {there:?}, {here:?}", managers[0]);
         }
     }
@@ -84,7 +85,8 @@ fn show(task: &Value) -> String {
 /// Checks that each service has its replicas in different slots, and no other live tasks.
 fn slots(services: &[Value], tasks: &[Value]) -> anyhow::Result<()> {
     for service in services {
-        let (id, name) = (text(service, "/ID"), text(service, "/Spec/Name"));
+        let id = text(service, "/ID");
+        let name = text(service, "/Spec/Name");
         let wanted = service["Spec"]["Mode"]["Replicated"]["Replicas"].as_u64().context("a replicated service")?;
         let live: Vec<&Value> =
             tasks.iter().filter(|t| t["ServiceID"] == id && t["DesiredState"] == "running").collect();

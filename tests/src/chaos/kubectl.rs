@@ -31,7 +31,8 @@ impl KubectlClient {
     /// # Errors
     /// When the cluster refuses.
     pub fn new(lab: &Lab, program: PathBuf) -> anyhow::Result<Self> {
-        let (dir, text) = (lab.root("m1"), lab.skep("m1", "kubeconfig")?);
+        let dir = lab.root("m1");
+        let text = lab.skep("m1", "kubeconfig")?;
         std::fs::write(dir.join("chaos.kubeconfig"), &text)?;
         let config: serde_json::Value = serde_json::from_str(&text)?;
         let contexts = config["contexts"].as_array().into_iter().flatten();

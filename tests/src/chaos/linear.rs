@@ -216,7 +216,9 @@ impl<'a> Search<'a> {
                     let Some(last) = stack.pop() else { return self.broken() };
                     placed[last.operation] = false;
                     count -= usize::from(self.operations[last.operation].end.is_some());
-                    (first, state, next) = (last.first, last.state, last.operation + 1);
+                    first = last.first;
+                    state = last.state;
+                    next = last.operation + 1;
                 }
             }
         }

@@ -48,8 +48,8 @@ impl Residue {
     /// # Errors
     /// The differences.
     pub fn ensure_same(&self, before: &Self) -> anyhow::Result<()> {
-        let (more, less): (Vec<_>, Vec<_>) =
-            (self.0.difference(&before.0).collect(), before.0.difference(&self.0).collect());
+        let more: Vec<_> = self.0.difference(&before.0).collect();
+        let less: Vec<_> = before.0.difference(&self.0).collect();
         ensure!(more.is_empty() && less.is_empty(), "left behind: {more:#?}, missing: {less:#?}");
         Ok(())
     }

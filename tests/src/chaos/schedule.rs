@@ -79,7 +79,8 @@ pub fn plan(seed: u64, nodes: &[String], within: Duration) -> Vec<(Duration, Fau
     let mut planned: Vec<(u64, u64, Fault)> = Vec::new();
     // Nodes with a fault, and the end of each.
     let mut busy: Vec<(u64, BTreeSet<String>)> = Vec::new();
-    let (mut now, mut number) = (500, 0);
+    let mut now = 500;
+    let mut number = 0;
     while now < within {
         busy.retain(|(until, _)| *until > now);
         let node = random.pick(nodes).clone();

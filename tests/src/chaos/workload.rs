@@ -260,7 +260,8 @@ impl Client {
     }
 
     fn create(&mut self, manager: usize, index: usize) {
-        let (key, value) = (self.keys[index].clone(), self.value());
+        let key = self.keys[index].clone();
+        let value = self.value();
         let spec = key.spec(value, &self.network);
         let (start, end, outcome) = self.ask(manager, "POST", &format!("{}/create", key.folder()), Some(&spec));
         match outcome {
@@ -282,7 +283,8 @@ impl Client {
     }
 
     fn update(&mut self, manager: usize, index: usize, id: &str, version: u64) {
-        let (key, value) = (self.keys[index].clone(), self.value());
+        let key = self.keys[index].clone();
+        let value = self.value();
         let path = format!("{}/{id}/update?version={version}", key.folder());
         let spec = key.spec(value, &self.network);
         let (start, end, outcome) = self.ask(manager, "POST", &path, Some(&spec));

@@ -65,7 +65,8 @@ impl Clients {
     pub fn start(namespace: &Path, names: &[String], address: SocketAddr, kills: &Arc<AtomicU64>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let inside = |work: Box<dyn FnOnce(&AtomicBool) -> ClientRecord + Send>| {
-            let (file, stop) = (File::open(namespace).expect("the namespace is there"), stop.clone());
+            let file = File::open(namespace).expect("the namespace is there");
+            let stop = stop.clone();
             std::thread::spawn(move || {
                 // Only this thread enters the namespace, and it ends there.
                 move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
@@ -73,7 +74,8 @@ impl Clients {
                 work(&stop)
             })
         };
-        let (names, kills) = (names.to_vec(), kills.clone());
+        let names = names.to_vec();
+        let kills = kills.clone();
         let threads = vec![
             inside(Box::new(move |stop| resolve(stop, &names))),
             inside(Box::new(move |stop| connect(stop, address, &kills))),
@@ -149,7 +151,8 @@ fn ask(name: &str, id: u16) -> anyhow::Result<(Duration, Vec<Ipv4Addr>)> {
 fn connect(stop: &AtomicBool, address: SocketAddr, kills: &AtomicU64) -> ClientRecord {
     let mut seen = ClientRecord::default();
     while !stop.load(Ordering::Relaxed) {
-        let (before, began) = (kills.load(Ordering::Relaxed), now());
+        let before = kills.load(Ordering::Relaxed);
+        let began = now();
         match fetch(address) {
             Ok(()) => seen.connections += 1,
             Err(_) if before % 2 == 1 || kills.load(Ordering::Relaxed) != before => seen.lost += 1,

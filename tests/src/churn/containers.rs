@@ -62,7 +62,8 @@ impl ContainerWatcher {
                     lock(&lives).entry(id.to_owned()).or_default().ended = Some(Duration::from_nanos(nanos));
                 }
             }));
-            let (lives, stop) = (truth.lives.clone(), truth.stop.clone());
+            let lives = truth.lives.clone();
+            let stop = truth.stop.clone();
             // {"label":["…"]}, percent-encoded.
             let path = format!("/containers/json?filters=%7B%22label%22:%5B%22{}%22%5D%7D", &label["label=".len()..]);
             let network = network.to_owned();

@@ -126,7 +126,8 @@ impl Client {
 
     fn send(&mut self, method: &str, path: &str, media_type: &str, body: &Value) -> anyhow::Result<()> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (Server { address, token, .. }, length) = (&self.server, body.len());
+        let Server { address, token, .. } = &self.server;
+        let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\nUser-Agent: test\r\n\
              Content-Type: {media_type}\r\nContent-Length: {length}\r\n\r\n{body}"

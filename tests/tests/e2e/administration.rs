@@ -227,7 +227,8 @@ fn unlock(lab: &Lab, node: &str, key: &str) -> anyhow::Result<String> {
 fn is_locked_on_disk(lab: &Lab, node: &str) -> anyhow::Result<bool> {
     let keys = std::fs::read_to_string(lab.daemon_root(node).join("raft").join("keys"))?;
     let own = std::fs::read_to_string(lab.daemon_root(node).join("ca").join("node.pem"))?;
-    let (wrapped, sealed) = (!keys.contains(" plain "), !own.contains("PRIVATE KEY"));
+    let wrapped = !keys.contains(" plain ");
+    let sealed = !own.contains("PRIVATE KEY");
     ensure!(wrapped == sealed, "keys wrapped: {wrapped}, node key sealed: {sealed}");
     Ok(wrapped)
 }
@@ -311,7 +312,8 @@ fn a_manager_that_lost_the_others_continues_alone_and_refuses_them() {
         Ok(())
     });
     let said = lab.skep("m1", "swarm init --force-new-cluster").unwrap();
-    let (m2, m3) = (lab.address("m2"), lab.address("m3"));
+    let m2 = lab.address("m2");
+    let m3 = lab.address("m3");
     assert!(said.contains(&m2) && said.contains(&m3), "it does not say what is dropped: {said}");
     wait_for_status(&lab, "m1", "m1", &["Ready=Leader"]);
     wait_for_status(&lab, "m1", "w1", &["Ready="]);
@@ -371,7 +373,8 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     let before = lab.running("m1", "web");
     let root = || lab.docker("m2", "swarm ca").unwrap();
     let token = || lab.docker("m1", "swarm join-token -q worker").unwrap().trim().to_owned();
-    let (old_root, old_token) = (root(), token());
+    let old_root = root();
+    let old_token = token();
 
     // The client waits until every node has followed.
     lab.docker("m1", "swarm ca --rotate --quiet").unwrap();
@@ -382,7 +385,8 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     lab.detect_failures();
     // The rotation waits for a node that is down.
     lab.lab("kill w2").unwrap();
-    let (second_root, second_token) = (root(), token());
+    let second_root = root();
+    let second_token = token();
     lab.docker("m2", "swarm ca --rotate --detach").unwrap();
     let in_progress = || info(&lab, "m1", ".Swarm.Cluster.RootRotationInProgress").unwrap();
     assert_eq!(in_progress(), "true");
@@ -496,7 +500,8 @@ fn a_backup_makes_the_same_cluster_on_a_fresh_root() {
         let gone = lab.daemon_root("m1").join(part);
         if gone.is_dir() { std::fs::remove_dir_all(gone) } else { std::fs::remove_file(gone) }.unwrap();
     }
-    let (address, root) = (lab.address("m1"), lab.daemon_root("m1").to_str().unwrap().to_owned());
+    let address = lab.address("m1");
+    let root = lab.daemon_root("m1").to_str().unwrap().to_owned();
     std::fs::write(path("wrong"), "wrong horse\n").unwrap();
     let restore = |passphrase: &str| {
         let arguments = ["--passphrase-file", passphrase, "--root", &root, "--advertise-addr", &address];

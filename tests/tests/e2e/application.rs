@@ -8,7 +8,8 @@ use skep_tests::{Lab, Programs};
 #[test]
 #[ignore = "needs root"]
 fn short_commands_variables_and_environments_work() {
-    let (dir, lab) = (skep_tests::shared_folder(), Lab::up(1, 1, &[]));
+    let dir = skep_tests::shared_folder();
+    let lab = Lab::up(1, 1, &[]);
     load_busybox(&lab);
     let mut script = Command::new("bash");
     script.args(["-u", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/application.sh")]);

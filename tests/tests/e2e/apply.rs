@@ -155,7 +155,9 @@ fn a_service_waits_in_the_cluster(project: &Project<'_>) {
             project.lab.docker("m1", &["inspect", "--format", "{{.Status.Timestamp}}", id.lines().next().unwrap()]);
         at.unwrap()
     };
-    let (db, migrate, web) = (started("order_db"), started("order_migrate"), started("order_web"));
+    let db = started("order_db");
+    let migrate = started("order_migrate");
+    let web = started("order_web");
     assert!(db < migrate && migrate < web, "{db} {migrate} {web}");
     project.skep(&["stack", "rm", "order"]).unwrap();
 }
@@ -209,7 +211,7 @@ fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
     lab.docker("m1", &format!("stack deploy --detach=true -c {path} both")).unwrap();
     let said = project.skep(&["apply", "-d", "--stack", "both", "-f", path, "--dry-run"]).unwrap();
     // Compose's meaning needs a label and a record of the storage.
-    let changes = Vec::from_iter(said.lines().filter(|line| !line.starts_with("note: ")));
+    let changes: Vec<_> = said.lines().filter(|line| !line.starts_with("note: ")).collect();
     let label = "    label skep.reachable: (none) -> started";
     assert_eq!(changes, ["~ change service both_web", label, "stack both: 1 to change"]);
     let services = ["both_web", "both_all", "both_job"];

@@ -70,7 +70,8 @@ fn is_completed(lab: &Lab, node: &str, file: &str) {
 #[test]
 #[ignore = "needs root"]
 fn an_apply_whose_client_is_killed_is_completed_and_then_undoes_nothing() {
-    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 0, &[]);
+    let dir = tempfile::tempdir().unwrap();
     load_busybox(&lab);
     let file = large(dir.path());
     kill(start(&lab, "m1", &file));
@@ -104,11 +105,13 @@ fn an_apply_whose_client_is_killed_is_completed_and_then_undoes_nothing() {
 #[test]
 #[ignore = "needs root"]
 fn the_next_leader_continues_a_release() {
-    let (mut lab, dir) = (Lab::up(3, 0, &[]), tempfile::tempdir().unwrap());
+    let mut lab = Lab::up(3, 0, &[]);
+    let dir = tempfile::tempdir().unwrap();
     load_busybox(&lab);
     let file = large(dir.path());
     let first = leader(&lab, "m1").unwrap();
-    let (pid, other) = (lab.pid(&first), if first == "m1" { "m2" } else { "m1" });
+    let pid = lab.pid(&first);
+    let other = if first == "m1" { "m2" } else { "m1" };
     lab.docker(other, &format!("node update --availability drain {first}")).unwrap();
     let client = start(&lab, &first, &file);
     host::kill(pid);
@@ -170,7 +173,8 @@ impl Shop {
     fn run(&self, client: &Programs, arguments: &[&str]) -> Result<String, String> {
         let output =
             Command::new(&client.skep).args(["-H", &format!("unix://{}", self.socket)]).args(arguments).output();
-        let (output, text) = (output.unwrap(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+        let output = output.unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 

@@ -46,7 +46,8 @@ fn releases_end_in_the_middle_of_an_upgrade_from_the_earlier_release() {
 }
 
 fn release_during_upgrade(old: &Programs) {
-    let (mut lab, new) = (Lab::up_with(old.clone(), &std::env::temp_dir(), 3, 1, &[]), Programs::current());
+    let mut lab = Lab::up_with(old.clone(), &std::env::temp_dir(), 3, 1, &[]);
+    let new = Programs::current();
     lab.tolerate_silence();
     load_busybox(&lab);
     let leading = leader(&lab, "m1").unwrap();

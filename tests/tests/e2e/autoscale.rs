@@ -47,7 +47,8 @@ fn tasks_follow_the_cpu_and_an_update_keeps_their_number() {
 pub fn a_bad_canary_rolls_back_and_a_good_one_is_promoted(lab: &Lab) {
     create(lab, "--replicas 2 --canary 10,50 --label skep.canary.interval=1h");
     lab.wait_for_running("m1", "web", 2);
-    let (stable, addresses) = (lab.running("m1", "web"), [format!("{}:80", lab.address("w1"))]);
+    let stable = lab.running("m1", "web");
+    let addresses = [format!("{}:80", lab.address("w1"))];
     let load = Load::posts(&addresses, 1, "web.test");
     lab.docker("m1", &["service", "update", "-d", "--args", "--fail-every 5", "web"]).expect("it begins");
     wait_for_event(lab, "canary failed");

@@ -162,7 +162,8 @@ fn a_changed_file_is_seen_and_links_are_followed(buildx: &Buildx<'_>) {
 fn images_in_a_registry_keep_their_digests_and_platforms(buildx: &Buildx<'_>, host: &str) {
     let login = json!({"auths": {host: {"username": USER, "password": PASSWORD}}});
     fs::write(buildx.dir.join("config/config.json"), login.to_string()).unwrap();
-    let (base, both) = (format!("{host}/base:1"), "--platform=linux/amd64,linux/arm64");
+    let base = format!("{host}/base:1");
+    let both = "--platform=linux/amd64,linux/arm64";
     fs::write(buildx.dir.join("Cross"), "FROM --platform=$BUILDPLATFORM scratch\nCOPY page /\n").unwrap();
     let push = || {
         buildx.ok(&["build", "-f", "Cross", both, "-t", &base, "--push", "--metadata-file", "pushed.json", "."]);

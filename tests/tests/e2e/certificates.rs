@@ -41,7 +41,7 @@ fn an_order_is_answered_by_a_worker_and_continued_by_the_next_leader() {
     pebble.resolve("late.example.com", &lab.gateway());
     create(&lab, "late", "--route late.example.com --constraint node.role==worker");
     // Pebble validates three times.
-    let challenges = Vec::from_iter(between.incoming().take(3).flatten());
+    let challenges: Vec<_> = between.incoming().take(3).flatten().into_iter().collect();
     let nodes = lab.docker("m1", &["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"]).expect("it lists");
     let leader = nodes.lines().find_map(|line| line.strip_suffix(" Leader")).expect("there is a leader");
     lab.lab(&["kill", leader]).expect("the leader dies");
@@ -53,7 +53,7 @@ fn an_order_is_answered_by_a_worker_and_continued_by_the_next_leader() {
             std::thread::spawn(move || std::io::copy(&mut from, &mut to));
         }
     }
-    let others = Vec::from_iter(["m1", "m2", "m3", "w1"].into_iter().filter(|node| *node != leader));
+    let others: Vec<_> = ["m1", "m2", "m3", "w1"].into_iter().filter(|node| *node != leader).collect();
     served(&lab, &others, "late.example.com", &pebble.root());
     assert_eq!((pebble.count("Added order"), pebble.count("Issued certificate")), (2, 2));
 
@@ -133,14 +133,16 @@ fn keep_the_way_in(lab: &Lab, knot: &Knot) {
     lab.skep("m1", &update).expect("the settings are valid");
     create(lab, "old", "--route http://old.example.com");
     eventually("free names lead to the node, and a foreign one stays", || {
-        let (routes, zone) = (lab.skep("m1", "route ls")?, knot.zone());
+        let routes = lab.skep("m1", "route ls")?;
+        let zone = knot.zone();
         ensure!(routes.contains("foreign records"), "{routes}");
         ensure!(zone.matches(&own).count() == 2 && zone.contains("192.0.2.1"), "{zone}");
         Ok(())
     });
     lab.skep("m1", "route adopt old.example.com").expect("it is in the zone");
     eventually("the adopted name leads to the node, which has the floating address", || {
-        let (routes, zone) = (lab.skep("m1", "route ls")?, knot.zone());
+        let routes = lab.skep("m1", "route ls")?;
+        let zone = knot.zone();
         ensure!(zone.matches("skep-cluster=").count() == 3 && !zone.contains("192.0.2.1"), "{zone}");
         ensure!(routes.contains(&format!("{floating} on m1")), "{routes}");
         TcpStream::connect((floating.as_str(), 80))?;
@@ -170,7 +172,8 @@ fn local_names_get_the_clusters_certificate_and_a_secret_replaces_it() {
     lab.docker_with_input("m1", "secret create half -", &own.cert.pem()).expect("it is created");
     let refusal = lab.docker("m1", "service update -d --label-add skep.route.tls=half shop").expect_err("no key");
     assert!(refusal.to_string().contains("no private key"), "{refusal}");
-    let (both, tasks) = (own.cert.pem() + &own.signing_key.serialize_pem(), lab.running("m1", "shop"));
+    let both = own.cert.pem() + &own.signing_key.serialize_pem();
+    let tasks = lab.running("m1", "shop");
     lab.docker_with_input("m1", "secret create whole -", &both).expect("it is created");
     lab.docker("m1", "service update -d --label-add skep.route.tls=whole shop").expect("it is valid");
     std::fs::write(&root, own.cert.pem()).expect("the directory is ours");

@@ -73,7 +73,8 @@ impl Cluster<'_> {
 
     /// Waits for the pod, and returns the note in its volume after the script has run.
     fn note(&self, pod: &str, script: &str) -> String {
-        let (script, mut note) = (format!("cd /data; {script}; cat note 2>/dev/null || true"), String::new());
+        let script = format!("cd /data; {script}; cat note 2>/dev/null || true");
+        let mut note = String::new();
         eventually(&format!("{pod} runs"), || {
             note = self.kubectl.run(&["exec", pod, "--", "sh", "-c", &script])?;
             Ok(())
@@ -105,7 +106,8 @@ fn claims_are_backed_up_and_their_data_does_not_come_back_unasked() {
 #[test]
 #[ignore = "needs root"]
 fn a_protected_namespace_returns_on_a_new_cluster() {
-    let (lab, disk) = (Lab::up(1, 1, &[]), shared_folder());
+    let lab = Lab::up(1, 1, &[]);
+    let disk = shared_folder();
     let target = format!("backup-target add disk node://m1{}", disk.path().display());
     images::load_busybox(&lab);
     let cluster = Cluster { lab: &lab, kubectl: Kubectl::new(&lab, "m1", "admin") };

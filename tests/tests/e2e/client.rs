@@ -147,7 +147,8 @@ fn verbs_change_several_containers_and_report_each_failure(lab: &Lab) {
 fn assert_same_table(lab: &Lab, arguments: &[&str]) {
     let theirs = || lab.docker(NODE, arguments).unwrap();
     eventually("the same table twice", || {
-        let (before, ours) = (theirs(), lab.skep(NODE, arguments)?);
+        let before = theirs();
+        let ours = lab.skep(NODE, arguments)?;
         ensure!(before == theirs());
         assert_eq!(ours, before, "{arguments:?}");
         Ok(())
@@ -223,7 +224,8 @@ fn logs_are_followed_counted_and_stamped(lab: &Lab) {
             lines
         };
         for flags in [&["service", "logs", "talk"][..], &["service", "logs", "-t", "--no-trunc", "talk"]] {
-            let (own, stock) = (sorted(lab.skep(NODE, flags)?), sorted(lab.docker(NODE, flags)?));
+            let own = sorted(lab.skep(NODE, flags)?);
+            let stock = sorted(lab.docker(NODE, flags)?);
             ensure!(own == stock && own.len() == 2, "{own:?} and {stock:?}");
         }
         Ok(())

@@ -42,14 +42,16 @@ fn compose(lab: &Lab, dir: &Path, line: &str) -> Result<String, String> {
 /// Runs skep's client on the socket that the proxy has mounted.
 fn as_proxy(lab: &Lab, line: &str) -> Result<String, String> {
     let pid = lab.docker("m1", "inspect -f {{.State.Pid}} shop-proxy-1").map_err(|error| error.to_string())?;
-    let (program, socket) = (lab.skep_command("m1", "ps"), format!("unix:///proc/{}/root/docker.sock", pid.trim()));
+    let program = lab.skep_command("m1", "ps");
+    let socket = format!("unix:///proc/{}/root/docker.sock", pid.trim());
     run_in(Path::new("/"), Command::new(program.get_program()).args(["-H", &socket]).args(line.split(' ')))
 }
 
 #[test]
 #[ignore = "needs root"]
 fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
-    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 1, &[]);
+    let dir = tempfile::tempdir().unwrap();
     let run = |command: &mut Command| run_in(dir.path(), command);
     let skep = |line: &str| run(&mut lab.skep_command("m1", line)).unwrap();
     let compose = |line: &str| compose(&lab, dir.path(), line);
@@ -174,10 +176,10 @@ services:
 #[test]
 #[ignore = "needs root"]
 fn a_project_moves_in_where_skep_has_replaced_docker() {
-    let (lab, dir) =
-        (Lab::up(1, 1, &["--daemon-arg=--host=unix:///var/run/docker.sock"]), tempfile::tempdir().unwrap());
-    let (compose, docker) =
-        (|line| compose(&lab, dir.path(), line).unwrap(), |line: &str| lab.docker("m1", line).unwrap());
+    let lab = Lab::up(1, 1, &["--daemon-arg=--host=unix:///var/run/docker.sock"]);
+    let dir = tempfile::tempdir().unwrap();
+    let compose = |line| compose(&lab, dir.path(), line).unwrap();
+    let docker = |line: &str| lab.docker("m1", line).unwrap();
     load_busybox(&lab);
     fs::write(dir.path().join("compose.yml"), MOVED_IN).unwrap();
     compose("up -d");
@@ -227,8 +229,11 @@ services:
 #[test]
 #[ignore = "needs root"]
 fn an_edit_that_would_not_arrive_fails_the_restart_or_the_apply() {
-    let (lab, server, laptop) = (Lab::up(1, 1, &[]), skep_tests::shared_folder(), tempfile::tempdir().unwrap());
-    let (server, laptop) = (server.path(), laptop.path());
+    let lab = Lab::up(1, 1, &[]);
+    let server = skep_tests::shared_folder();
+    let laptop = tempfile::tempdir().unwrap();
+    let server = server.path();
+    let laptop = laptop.path();
     let skep = |dir: &Path, line: &str| run_in(dir, &mut lab.skep_command("m1", line));
     load_busybox(&lab);
     for dir in [server, laptop] {

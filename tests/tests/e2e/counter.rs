@@ -97,6 +97,7 @@ impl Counter {
 }
 
 pub fn facts(dir: &Path) -> (Vec<u8>, u32, u32, u32, u64) {
-    let (root, big) = (dir.metadata().unwrap(), dir.join("big"));
+    let root = dir.metadata().unwrap();
+    let big = dir.join("big");
     (std::fs::read(&big).unwrap(), root.uid(), root.gid(), root.mode(), big.metadata().unwrap().nlink())
 }

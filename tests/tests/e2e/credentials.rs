@@ -47,7 +47,8 @@ fn helper(dir: &Path, server: &str) {
 #[test]
 #[ignore = "needs root"]
 fn every_node_pulls_with_the_credentials_of_manifests_and_of_the_caller_and_nobody_is_shown_them() {
-    let (first, second) = (Registry::start(), Registry::start());
+    let first = Registry::start();
+    let second = Registry::start();
     let dir = tempfile::tempdir().unwrap();
     let layer = busybox_layer(dir.path());
     for (registry, name) in [(&first, "tool"), (&second, "team/first"), (&second, "other")] {
@@ -124,7 +125,8 @@ fn every_node_pulls_with_the_credentials_of_manifests_and_of_the_caller_and_nobo
 #[test]
 #[ignore = "needs root"]
 fn a_stored_login_serves_its_stack_or_all_and_a_later_one_restarts_nothing() {
-    let (registry, dir) = (Registry::start(), tempfile::tempdir().unwrap());
+    let registry = Registry::start();
+    let dir = tempfile::tempdir().unwrap();
     registry.push("tool", "1", &busybox_layer(dir.path()), &["sleep", "1000000"]).unwrap();
     let lab = Lab::up(1, 1, &["--insecure-registry", LAB_SUBNETS]);
     let server = format!("{}:{}", lab.gateway(), registry.port());

@@ -82,10 +82,13 @@ struct Asker {
 
 impl Asker {
     fn start(lab: &Lab, manager: &str) -> Self {
-        let (stop, socket) = (Arc::new(AtomicBool::default()), lab.socket(manager).to_owned());
-        let (seen, name) = (stop.clone(), manager.to_owned());
+        let stop = Arc::new(AtomicBool::default());
+        let socket = lab.socket(manager).to_owned();
+        let seen = stop.clone();
+        let name = manager.to_owned();
         let thread = std::thread::spawn(move || {
-            let (mut answers, mut failures) = (0, Vec::new());
+            let mut answers = 0;
+            let mut failures = Vec::new();
             while !seen.load(Ordering::Relaxed) {
                 // One connection per request: reuse of idle connections is not under test.
                 match Api::new(&socket, Duration::from_secs(30)).get("/services") {

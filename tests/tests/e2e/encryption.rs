@@ -77,7 +77,8 @@ fn traffic_between_nodes_is_encrypted_and_survives_restarts_and_key_rotation() {
 
 fn only_the_plain_network_can_be_read(lab: &Lab) {
     let wire = lab.namespace("bridge");
-    let (sealed, open) = (client(lab, "w2", "sealed"), client(lab, "w2", "open"));
+    let sealed = client(lab, "w2", "sealed");
+    let open = client(lab, "w2", "open");
     let capture = Capture::start(&wire);
     eventually("the service is reached by its name", || ask(lab, "w2", &sealed, "web"));
     // Request the published port locally on a node without the task, so that only node-to-node traffic is on the wire.

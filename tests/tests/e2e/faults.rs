@@ -119,7 +119,8 @@ fn a_cluster_whose_daemons_were_all_killed_recovers_unchanged() {
     lab.wait_for_running("m1", "web", 4);
     // If a daemon is killed before it learns of the tasks, its node has no route to them.
     eventually("the port answers", || lab.http("w1", 8080, "/health").map(drop));
-    let (tasks, nodes) = (lab.running("m1", "web"), lab.docker("m1", "node ls -q").unwrap());
+    let tasks = lab.running("m1", "web");
+    let nodes = lab.docker("m1", "node ls -q").unwrap();
     for node in lab.nodes() {
         lab.lab(&format!("kill {node}")).unwrap();
     }
@@ -144,7 +145,8 @@ fn a_killed_follower_is_not_missed_and_catches_up() {
     let lab = Lab::up(3, 0, &[]);
     let old = leader(&lab, "m1").unwrap();
     let others: Vec<String> = lab.nodes().into_iter().filter(|n| *n != old).collect();
-    let (follower, witness) = (&others[0], &others[1]);
+    let follower = &others[0];
+    let witness = &others[1];
     lab.lab(&["kill", follower]).unwrap();
     // Two of three are a majority: nobody waits for an election.
     for i in 0..5 {
@@ -214,7 +216,8 @@ fn after_a_power_failure_of_every_node_the_same_cluster_runs_the_same_services()
     lab.docker("w1", &format!("run -d --name always --restart always {IMAGE}")).unwrap();
     lab.docker("w1", &format!("run -d --name once {IMAGE}")).unwrap();
     purge_the_log(&lab);
-    let (nodes, tasks) = (lab.docker("m1", "node ls -q").unwrap(), lab.running("m1", "web"));
+    let nodes = lab.docker("m1", "node ls -q").unwrap();
+    let tasks = lab.running("m1", "web");
     for node in lab.nodes() {
         lab.lab(&format!("power-off {node}")).unwrap();
     }

@@ -132,7 +132,8 @@ fn a_committed_container_is_an_image_that_runs_after_a_restart_of_the_daemon() {
     }
     let made: Value = serde_json::from_str(&world.docker(&["inspect", "made:1"])).unwrap();
     let base: Value = serde_json::from_str(&world.docker(&["inspect", IMAGE])).unwrap();
-    let (made, base) = (&made[0], &base[0]);
+    let made = &made[0];
+    let base = &base[0];
     assert_eq!(
         (&made["Id"], &made["Author"], &made["Comment"]),
         (&id.trim().into(), &"Ann".into(), &"with data".into())

@@ -118,7 +118,8 @@ fn field<'a>(output: &'a str, name: &str) -> &'a str {
 #[ignore = "needs root"]
 fn commits_are_deployed_by_ssh_also_when_the_leader_dies_and_a_rollback_holds() {
     let Some(shop) = Shop::new(3) else { return };
-    let (lab, git) = (&shop.lab, &shop.git);
+    let lab = &shop.lab;
+    let git = &shop.git;
     let first = git.commit("First", &[]).unwrap();
     let (is_done, said) = shop.follow(&[&git.ssh_url], "");
     assert!(!is_done && said.contains("add it to the repository's deploy keys"), "{said}");
@@ -167,7 +168,8 @@ fn commits_are_deployed_by_ssh_also_when_the_leader_dies_and_a_rollback_holds() 
 #[ignore = "needs root"]
 fn a_repository_reaches_nothing_of_the_manager_and_a_failed_commit_leaves_the_old_release() {
     let Some(shop) = Shop::new(1) else { return };
-    let (lab, git) = (&shop.lab, &shop.git);
+    let lab = &shop.lab;
+    let git = &shop.git;
     git.commit("First", &[]).unwrap();
     let certificate = git.certificate();
     let arguments = [&git.https_url, "--password-stdin", "--ca-file", certificate.to_str().unwrap()];
@@ -216,7 +218,8 @@ fn idle(keys: &str) -> String {
 #[ignore = "needs root"]
 fn a_running_stack_is_followed_with_its_variables_and_approved_rights_which_end_with_it() {
     let Some(shop) = Shop::new(1) else { return };
-    let (lab, git) = (&shop.lab, &shop.git);
+    let lab = &shop.lab;
+    let git = &shop.git;
     let path = |name: &str| git.tree().join(name).display().to_string();
     let compose = idle(
         "build: ., image: team/app, ports: ['8080:80'], volumes: ['/etc/passwd:/p:ro'], env_file: app.env, \
@@ -260,8 +263,12 @@ fn a_running_stack_is_followed_with_its_variables_and_approved_rights_which_end_
 #[ignore = "needs root"]
 fn late_images_are_waited_for_and_a_revert_ends_a_build_and_a_release() {
     let Some(shop) = Shop::new(1) else { return };
-    let (lab, git, registry, dir) = (&shop.lab, &shop.git, Registry::start(), tempfile::tempdir().unwrap());
-    let (server, layer) = (format!("{}:{}", lab.gateway(), registry.port()), images::busybox_layer(dir.path()));
+    let lab = &shop.lab;
+    let git = &shop.git;
+    let registry = Registry::start();
+    let dir = tempfile::tempdir().unwrap();
+    let server = format!("{}:{}", lab.gateway(), registry.port());
+    let layer = images::busybox_layer(dir.path());
     lab.skep("m1", &format!("registry login {server} -u {USER} -p {PASSWORD} --stack shop")).unwrap();
     let compose = format!("{}  tool: {{image: '{server}/tool:1', stop_signal: SIGKILL}}\n", idle("build: ."));
     let dockerfile = format!("FROM {server}/base:1\n");
@@ -295,8 +302,9 @@ fn a_tag_of_a_repository_with_sha256_submodules_and_lfs_is_deployed_whole() {
     /// Of the text `image`.
     const OID: &str = "6105d6cc76af400325e94d588ce511be5bfdbb73b437dc51eca43917d7a43e3d";
     let Some(shop) = Shop::new(1) else { return };
-    let (lab, git) = (&shop.lab, &shop.git);
-    let run = |words: &str| git.git(&Vec::from_iter(words.split(' '))).unwrap();
+    let lab = &shop.lab;
+    let git = &shop.git;
+    let run = |words: &str| git.git(&words.split(' ').collect::<Vec<_>>()).unwrap();
     std::fs::remove_dir_all(git.tree().join(".git")).unwrap();
     run("init -q --object-format=sha256");
     for module in ["site/lib", "site/skipped"] {

@@ -259,7 +259,8 @@ fn streams_end_with_their_token_or_session(lab: &Lab, admin: &Kubectl<'_>, mut v
         stream
     };
     let paths = ["/live?at=%2F&revision=0", "/logs/web"];
-    let (of_token, of_session) = (paths.map(|path| open(path, &header)), paths.map(|path| open(path, "")));
+    let of_token = paths.map(|path| open(path, &header));
+    let of_session = paths.map(|path| open(path, ""));
     let seen = lab.root("m1").join("watched");
     std::thread::scope(|scope| {
         let watch = scope.spawn(|| {

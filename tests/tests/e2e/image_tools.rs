@@ -57,7 +57,8 @@ fn images_are_copied_by_skopeo_and_buildah() {
 }
 
 fn buildah_builds_on_an_image_and_returns_it(lab: &Lab, program: &str, dir: &Path) {
-    let (store, run) = (dir.join("store"), dir.join("run"));
+    let store = dir.join("store");
+    let run = dir.join("run");
     let places = ["--root", store.to_str().unwrap(), "--runroot", run.to_str().unwrap(), "--storage-driver", "vfs"];
     let buildah = |arguments: &[&str]| {
         let said = on_the_usual_socket(lab, program, &[&places, arguments].concat());

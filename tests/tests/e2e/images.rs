@@ -129,7 +129,8 @@ fn an_image_is_built_on_another_node(lab: &Lab, base: &str, dir: &Path) {
 fn a_registry_keeps_results_of_steps(lab: &Lab, host: &str, dir: &Path) {
     std::fs::create_dir(dir).unwrap();
     std::fs::write(dir.join("Dockerfile"), format!("FROM {IMAGE}\nRUN date +%N > /now\nWORKDIR /x\n")).unwrap();
-    let (image, folder) = (format!("{host}/team/cached:1"), dir.to_str().unwrap());
+    let image = format!("{host}/team/cached:1");
+    let folder = dir.to_str().unwrap();
     let build = |flags: &[&str]| lab.skep(NODE, &[&["build", "-t", &image][..], flags, &[folder]].concat()).unwrap();
     build(&["--build-arg", "BUILDKIT_INLINE_CACHE=1"]);
     let layers = || docker(lab, &["image", "inspect", "-f", "{{.RootFS.Layers}}", &image]);
@@ -179,7 +180,8 @@ fn a_push_shows_dockers_lines(lab: &Lab, host: &str) {
 }
 
 fn what_was_pushed_is_pulled_with_the_same_id(lab: &Lab, host: &str) {
-    let (before, image) = (id_of(lab, IMAGE), format!("{host}/team/app:1"));
+    let before = id_of(lab, IMAGE);
+    let image = format!("{host}/team/app:1");
     let digests = docker(lab, &["image", "inspect", "-f", "{{index .RepoDigests 0}}", IMAGE]);
     docker(lab, &["image", "prune", "-af"]);
     docker(lab, &["pull", digests.trim()]);
@@ -195,7 +197,8 @@ fn what_was_pushed_is_pulled_with_the_same_id(lab: &Lab, host: &str) {
 }
 
 fn archives_are_read_by_others(lab: &Lab, host: &str, dir: &Path) {
-    let (file, copy) = (dir.join("saved.tar"), format!("{host}/copy:1"));
+    let file = dir.join("saved.tar");
+    let copy = format!("{host}/copy:1");
     let path = file.to_str().unwrap();
     docker(lab, &["pull", &copy]);
     docker(lab, &["save", "-o", path, IMAGE, "skep/whoami"]);
@@ -295,7 +298,8 @@ fn shared_layers_and_folders_are_true(lab: &Lab) {
 fn image_events_are_reported(lab: &Lab, host: &str) {
     let format = "{{.Action}} {{.Actor.ID}} {{.Actor.Attributes.name}}";
     let events = docker(lab, &["events", "--since", "24h", "--until", "0s", "-f", "type=image", "--format", format]);
-    let (id, repository) = (id_of(lab, IMAGE), format!("{host}/team/app"));
+    let id = id_of(lab, IMAGE);
+    let repository = format!("{host}/team/app");
     let id = id.trim();
     for event in [
         format!("push {repository} {repository}"),

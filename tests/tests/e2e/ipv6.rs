@@ -106,7 +106,8 @@ fn the_networks_are_shown(lab: &Lab) -> String {
     let dual = json(lab, "m1", &["network", "inspect", "dual"]);
     assert_eq!(dual["EnableIPv6"], true);
     let configs = dual["IPAM"]["Config"].as_array().unwrap();
-    let (v4, v6) = (parsed(&configs[0]["Subnet"]), parsed(&configs[1]["Subnet"]));
+    let v4 = parsed(&configs[0]["Subnet"]);
+    let v6 = parsed(&configs[1]["Subnet"]);
     assert!(v4.is_ipv4() && v6.to_string().starts_with("fd"), "{dual:#}");
     assert_eq!(configs[1]["Gateway"].as_str().unwrap(), format!("{v6}1"));
     let asked = json(lab, "m1", &["network", "inspect", "asked"]);

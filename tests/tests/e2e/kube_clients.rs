@@ -52,7 +52,9 @@ fn helm_releases_a_chart(lab: &Lab, kubectl: &Kubectl<'_>, program: &Path) {
     ));
     let home = lab.root("m1").join("helm");
     let try_to = |arguments: &str| {
-        let (home, program, config) = (home.display(), program.display(), kubectl.config.display());
+        let home = home.display();
+        let program = program.display();
+        let config = kubectl.config.display();
         lab.lab(&format!("exec m1 -- env HOME={home} {program} --kubeconfig {config} --namespace shop {arguments}"))
     };
     let run = |arguments: &str| try_to(arguments).unwrap_or_else(|error| panic!("helm {arguments}: {error:#}"));

@@ -231,7 +231,7 @@ pub fn a_deployment_is_edited(lab: &Lab, kubectl: &Kubectl<'_>) {
     eventually("the autoscaler keeps its minimum", || {
         let listed = run("get hpa site -n shop --no-headers");
         ensure!(
-            Vec::from_iter(listed.split_whitespace())[1..7] == ["Deployment/site", "cpu:", "80%", "2", "3", "2"],
+            listed.split_whitespace().collect::<Vec<_>>()[1..7] == ["Deployment/site", "cpu:", "80%", "2", "3", "2"],
             "{listed}"
         );
         Ok(())
@@ -275,7 +275,8 @@ spec:
 "#;
 
 fn a_restarted_pod_keeps_its_name(lab: &Lab, kubectl: &Kubectl<'_>) {
-    let (file, host) = (lab.root("m1").join("crashes.yaml"), lab.root("m1").join("crashes"));
+    let file = lab.root("m1").join("crashes.yaml");
+    let host = lab.root("m1").join("crashes");
     std::fs::write(&file, CRASHES.replace("HOST", &host.display().to_string())).expect("the lab's own directory");
     let run = |arguments: &str| kubectl.run(arguments).unwrap_or_else(|error| panic!("kubectl {arguments}: {error:#}"));
     run(&format!("apply -f {}", file.display()));

@@ -16,7 +16,8 @@ const DELAY: Duration = Duration::from_millis(200);
 const FLUSH: Duration = Duration::from_secs(1);
 
 fn socket(lab: &Lab, node: &str) -> UdpSocket {
-    let (namespace, address) = (File::open(lab.namespace(node)).unwrap(), lab.address(node));
+    let namespace = File::open(lab.namespace(node)).unwrap();
+    let address = lab.address(node);
     let opened = std::thread::spawn(move || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         UdpSocket::bind((address, 7000)).unwrap()
@@ -87,7 +88,7 @@ fn delay(lab: &Lab) {
     lab.lab("start w1").unwrap();
     assert!(lab.lab("status").unwrap().contains("delay 200ms to w1"));
     let [m1, w1, w2] = ["m1", "w1", "w2"].map(|node| socket(lab, node));
-    assert_eq!(send_numbers(&m1, &w1), Vec::from_iter(0..100));
+    assert_eq!(send_numbers(&m1, &w1), (0..100).collect::<Vec<_>>());
     assert!(time(|| send(&m1, &w1).unwrap()) >= DELAY);
     assert!(time(|| send(&w1, &m1).unwrap()) >= DELAY);
     assert_fast("other links are fast", DELAY, || send(&w1, &w2).unwrap());

@@ -32,9 +32,11 @@ fn networks_of_a_node_have_dockers_options() {
     docker("rm -f box");
     docker("network rm side");
 
-    let (address, gateway) = (lab.address("m1"), lab.gateway());
+    let address = lab.address("m1");
+    let gateway = lab.gateway();
     let (prefix, _) = address.rsplit_once('.').unwrap();
-    let (subnet, own) = (format!("{prefix}.0/24"), format!("{prefix}.200"));
+    let subnet = format!("{prefix}.0/24");
+    let own = format!("{prefix}.200");
     docker(&format!("network create -d macvlan -o parent=eth0 --subnet {subnet} --gateway {gateway} lan"));
     docker(&format!("run -d --name direct --network lan --ip {own} -p 8080:80 {SLEEP}"));
     let shown = lab.inspect("m1", "container", "direct").unwrap();

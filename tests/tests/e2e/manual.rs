@@ -31,7 +31,8 @@ fn readme() {
 #[test]
 #[ignore = "needs root"]
 fn tutorial() {
-    let (mut lab, mut reader) = (Lab::up(3, 0, &[]), Reader::new(&[]));
+    let mut lab = Lab::up(3, 0, &[]);
+    let mut reader = Reader::new(&[]);
     let page = include_str!("../../../docs/start/tutorial.md");
     reader.follow(&mut lab, &blocks(page, "## Form a cluster"));
     // In place of a registry, a bucket, and public DNS and roots.
@@ -81,7 +82,8 @@ fn nodes() {
 #[test]
 #[ignore = "needs root"]
 fn routes() {
-    let (mut lab, page) = (Lab::up(1, 1, &[]), include_str!("../../../docs/deploy/routes.md"));
+    let mut lab = Lab::up(1, 1, &[]);
+    let page = include_str!("../../../docs/deploy/routes.md");
     let Some(pebble) = Pebble::start(&lab, "w1", 86_400) else { return };
     // In place of public DNS and roots.
     let curl = format!("curl --cacert {} --connect-to ::{}:", pebble.root().display(), lab.address("w1"));
@@ -122,7 +124,8 @@ fn has_orders(lab: &Lab, node: &str) {
 #[test]
 #[ignore = "needs root"]
 fn standbys() {
-    let (mut lab, page) = (shop(1), include_str!("../../../docs/reference/standbys.md"));
+    let mut lab = shop(1);
+    let page = include_str!("../../../docs/reference/standbys.md");
     follow(&mut lab, page, "# Standbys and failover");
     lab.detect_failures();
     lab.lab(&["power-off", "w1"]).expect("the server dies");
@@ -133,7 +136,8 @@ fn standbys() {
 #[test]
 #[ignore = "needs root"]
 fn volume_backups() {
-    let (mut lab, mut reader) = (shop(1), Reader::new(&[]));
+    let mut lab = shop(1);
+    let mut reader = Reader::new(&[]);
     let Some(server) = Server::start(&lab) else { return };
     let page =
         include_str!("../../../docs/reference/volume-backups.md").replace("https://s3.example.com", &server.endpoint);
@@ -169,7 +173,8 @@ fn upgrade() {
 fn backup() {
     let session = blocks(include_str!("../../../docs/reference/cluster-backups.md"), "# Backups of the managers");
     let (backup, restore) = session.split_at(1);
-    let (mut lab, mut reader) = (installed(), Reader::new(&[]));
+    let mut lab = installed();
+    let mut reader = Reader::new(&[]);
     reader.follow(&mut lab, backup);
     lab.lab(&["power-off", "m1"]).expect("the host is lost");
     std::fs::remove_dir_all(lab.daemon_root("m1")).expect("its disk is lost");

@@ -11,7 +11,8 @@ fn inside(lab: &Lab, node: &str, command: &[&str]) {
 
 /// Takes the node's address away and gives it another one, as DHCP does.
 fn change_address(lab: &Lab, node: &str, old: &str, new: &str, prefix: u8) {
-    let (old, new) = (format!("{old}/{prefix}"), format!("{new}/{prefix}"));
+    let old = format!("{old}/{prefix}");
+    let new = format!("{new}/{prefix}");
     let ip = |arguments: &[&str]| inside(lab, node, &[&["ip"], arguments].concat());
     ip(&["address", "del", &old, "dev", "eth0"]);
     ip(&["address", "add", &new, "dev", "eth0"]);
@@ -82,7 +83,8 @@ fn a_worker_with_another_address_keeps_its_connections() {
     let task = lab.running("m1", "web");
     eventually("the published port leads to the task", || lab.http("m1", 8080, "/").map(drop));
 
-    let (old, new) = (lab.address("w1"), other_address(&lab, "w1", 222));
+    let old = lab.address("w1");
+    let new = other_address(&lab, "w1", 222);
     change_address(&lab, "w1", &old, &new, 24);
     for network in ["sealed", "open"] {
         wait_for_traffic(&lab, "w2", &format!("client-{network}"));
@@ -154,7 +156,8 @@ fn managers_with_another_address_are_found_by_the_others() {
     let before = lab.running("m1", "web");
     // A follower, then m1, which is the leader after `lab up`.
     for (node, other, number) in [("m2", "m3", 212), ("m1", "m3", 211)] {
-        let (old, new) = (lab.address(node), other_address(&lab, node, number));
+        let old = lab.address(node);
+        let new = other_address(&lab, node, number);
         change_address(&lab, node, &old, &new, 24);
         eventually("the others know the new address", || {
             let shown = lab.docker(

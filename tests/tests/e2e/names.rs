@@ -120,7 +120,8 @@ fn names_lead_to_tasks_that_are_there_and_to_no_others() {
         ("m1's port", &|| lab.http("m1", 8080, "/").unwrap_or_default()),
         ("w1's port", &|| lab.http("w1", 8080, "/").unwrap_or_default()),
     ] {
-        let (mut hosts, mut from) = (BTreeSet::new(), seen.elapsed());
+        let mut hosts = BTreeSet::new();
+        let mut from = seen.elapsed();
         eventually(&format!("{way} leads to the three others and never to it"), || {
             hosts.clear();
             from = seen.elapsed();

@@ -21,7 +21,7 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
     lab.wait_for_running("m1", "web", 2);
     lab.wait_for_running("m1", "db", 1);
     let run = |start: &str, script: &str| {
-        let words = Vec::from_iter(start.split(' ').chain(["sh", "-c", script]));
+        let words: Vec<_> = start.split(' ').chain(["sh", "-c", script]).collect();
         let output = lab.skep_command("m1", words.as_slice()).output().expect("skep runs");
         let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         (output.status.code(), out, err)
@@ -59,7 +59,8 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
         .output();
     let mut command = lab.skep_command("m1", ["service", "run", "web", "sh", "-c", script].as_slice());
     let mut running = command.stdout(Stdio::piped()).spawn().expect("skep runs");
-    let (mut stdout, mut output) = (running.stdout.take().expect("it is a pipe"), vec![0; 100_000]);
+    let mut stdout = running.stdout.take().expect("it is a pipe");
+    let mut output = vec![0; 100_000];
     stdout.read_exact(&mut output).expect("it prints");
     lab.lab(&["kill", "w1"]).and_then(|_| lab.lab(&["start", "w1"])).expect("w1 restarts");
     stdout.read_to_end(&mut output).expect("it prints");

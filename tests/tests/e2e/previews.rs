@@ -9,7 +9,8 @@ use skep_tests::{Lab, Programs};
 #[test]
 #[ignore = "needs root"]
 fn a_preview_has_its_own_data_sleeps_and_ends_with_its_branch() {
-    let (dir, lab) = (skep_tests::shared_folder(), Lab::up(1, 1, &["--daemon-arg=--dashboard=0.0.0.0:7443"]));
+    let dir = skep_tests::shared_folder();
+    let lab = Lab::up(1, 1, &["--daemon-arg=--dashboard=0.0.0.0:7443"]);
     let Some(git) = GitServer::start(&lab).unwrap() else { return };
     load_busybox(&lab);
     let mut script = Command::new("bash");

@@ -54,7 +54,8 @@ fn is_whole(lab: &Lab, stack: &str) {
 #[test]
 #[ignore = "needs root"]
 fn a_protected_stack_returns_on_a_new_cluster() {
-    let (lab, disk) = (Lab::up(1, 1, &[]), shared_folder());
+    let lab = Lab::up(1, 1, &[]);
+    let disk = shared_folder();
     load_busybox(&lab);
     assert!(apply(&lab, "").contains("./postgres and uploads will have one copy"));
     for service in ["db", "web"] {
@@ -114,7 +115,8 @@ volumes: {data: }
 #[test]
 #[ignore = "needs root"]
 fn a_node_that_only_the_manager_has_lost_sends_a_last_round_and_the_stack_restarts() {
-    let (lab, checkout) = (Lab::up(1, 2, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 2, &[]);
+    let checkout = tempfile::tempdir().unwrap();
     load_busybox(&lab);
     let file = checkout.path().join("compose.yml");
     fs::write(&file, TWO_NODES).unwrap();

@@ -33,7 +33,8 @@ volumes:
 #[test]
 #[ignore = "needs root"]
 fn bad_releases_lose_no_request_and_a_rollback_repeats_no_migration() {
-    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 1, &[]);
+    let dir = tempfile::tempdir().unwrap();
     load_busybox(&lab);
     std::fs::write(dir.path().join("compose.yml"), FILE).unwrap();
     let apply = |release: u32, variables: &[(&str, &str)]| {
@@ -47,7 +48,8 @@ fn bad_releases_lose_no_request_and_a_rollback_repeats_no_migration() {
         || lab.inspect("m1", "service", "shop_web").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"].take();
     let (code, errors) = apply(1, &[]);
     assert_eq!(code, Some(0), "{errors}");
-    let (first_image, first_task) = (image(), lab.running("m1", "shop_web"));
+    let first_image = image();
+    let first_task = lab.running("m1", "shop_web");
     crate::routes::wait_for_answers(&lab, "http://shop.test/");
     let load = Load::posts(&[format!("{}:80", lab.address("w1"))], 1, "shop.test");
 
@@ -78,7 +80,8 @@ fn bad_releases_lose_no_request_and_a_rollback_repeats_no_migration() {
 #[test]
 #[ignore = "needs root"]
 fn the_leader_judges_and_undoes_a_release_that_no_client_waits_for() {
-    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 1, &[]);
+    let dir = tempfile::tempdir().unwrap();
     let apply = |flags: &str, (port, timeout): (u16, &str), worker: &str| {
         let web = format!("command: [--port, '{port}'], deploy: {{labels: {{skep.start-timeout: {timeout}}}}}");
         let file = format!(
@@ -92,7 +95,8 @@ fn the_leader_judges_and_undoes_a_release_that_no_client_waits_for() {
         || lab.inspect("m1", "service", "shop_worker").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["Args"].take();
     apply("--wait=ready", (80, "3m"), "--port, '1'").unwrap();
     eventually("it serves", || lab.curl("w1", &format!("http://{}:8080/", lab.address("w1"))).map(drop));
-    let (first_worker, first_web) = (worker(), lab.running("m1", "shop_web"));
+    let first_worker = worker();
+    let first_web = lab.running("m1", "shop_web");
 
     let file = dir.path().join("compose.yml");
     let edited = |from: &str, to: &str| {
@@ -123,7 +127,8 @@ fn the_leader_judges_and_undoes_a_release_that_no_client_waits_for() {
 #[test]
 #[ignore = "needs root"]
 fn a_prune_keeps_the_images_of_revisions_and_the_names_of_containers() {
-    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 0, &[]);
+    let dir = tempfile::tempdir().unwrap();
     let run = |command: &str| lab.docker("m1", command).unwrap_or_else(|error| panic!("{command}: {error:#}"));
     load_busybox(&lab);
     // Without tasks, no container keeps an image.
@@ -139,7 +144,7 @@ fn a_prune_keeps_the_images_of_revisions_and_the_names_of_containers() {
     run("create busybox:test true");
     run("image prune -af");
     let listed = run("images --format {{.Repository}}:{{.Tag}}");
-    let mut names = Vec::from_iter(listed.lines().filter(|name| !name.starts_with("skep/")));
+    let mut names: Vec<_> = listed.lines().filter(|name| !name.starts_with("skep/")).collect();
     names.sort_unstable();
     assert_eq!(names, ["127.0.0.1:1/web:1", "127.0.0.1:1/web:2", "127.0.0.1:1/web:3", "busybox:test"]);
 
@@ -170,7 +175,8 @@ services:
 #[test]
 #[ignore = "needs root"]
 fn a_release_that_answers_with_errors_is_undone() {
-    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    let lab = Lab::up(1, 0, &[]);
+    let dir = tempfile::tempdir().unwrap();
     load_busybox(&lab);
     std::fs::write(dir.path().join("compose.yml"), format!("name: shop\n{SITE}")).unwrap();
     let skep = |words: &[&str], first: &str, other: &str| {
@@ -178,7 +184,8 @@ fn a_release_that_answers_with_errors_is_undone() {
         let output = command.current_dir(dir.path()).envs([("FIRST", first), ("OTHER", other)]).output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned())
     };
-    let (good, bad) = ("200 OK", "500 Broken");
+    let good = "200 OK";
+    let bad = "500 Broken";
     let (code, said) = skep(&["apply"], good, good);
     assert!(code == Some(0) && said.contains("has succeeded\n  shop_web: http://shop.test\n"), "{said}");
 

@@ -82,7 +82,9 @@ fn clients_with_a_certificate_use_the_api_over_tcp_and_others_do_not() {
     let dir = skep_tests::shared_folder();
     let (lab, authority) = lab(dir.path());
     let host = format!("tcp://{}:2376", lab.address("m1"));
-    let (docker, skep, home) = (docker_program(), Programs::current().skep, dir.path().join("client"));
+    let docker = docker_program();
+    let skep = Programs::current().skep;
+    let home = dir.path().join("client");
     let run = |program: &Path, words: &str| client(program, &home, words).output().unwrap();
     let version = format!("--tlsverify -H {host} version --format '{{{{.Server.Version}}}}'");
 

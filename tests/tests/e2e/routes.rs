@@ -73,7 +73,7 @@ fn no_post_is_lost_in_updates_drains_kills_and_an_upgrade() {
     let least: u64 = std::env::var("SKEP_REQUESTS").map_or(6000, |text| text.parse().expect("a number"));
     lab.skep("m1", "service create -d --name web --route http://web.test skep/whoami").expect("it is created");
     wait_for_answers(&lab, "http://web.test/");
-    let addresses = Vec::from_iter(lab.nodes().iter().map(|node| format!("{}:80", lab.address(node))));
+    let addresses: Vec<_> = lab.nodes().iter().map(|node| format!("{}:80", lab.address(node))).collect();
     let load = Load::posts(&addresses, 8, "web.test");
     let pause = || load.wait_for(load.answered() + least / 12 + 1);
     let update = |lab: &Lab, flags: &str| {
@@ -101,7 +101,8 @@ fn no_post_is_lost_in_updates_drains_kills_and_an_upgrade() {
     }
 
     // Another file is another build.
-    let (before, next) = (gateways(&lab, "w2"), Programs { skep: lab.root("m1").join("skep"), ..Programs::current() });
+    let before = gateways(&lab, "w2");
+    let next = Programs { skep: lab.root("m1").join("skep"), ..Programs::current() };
     let copied = std::process::Command::new("cp").args([Programs::current().skep, next.skep.clone()]).status();
     assert!(copied.is_ok_and(|status| status.success()));
     lab.restart_with(&next, &["m1", "w1", "w2"]);
@@ -135,7 +136,8 @@ fn chromium_loads_a_page_over_http2_and_opens_a_websocket() {
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     lab.create_config("m1", "server", WEBSOCKET.as_bytes()).expect("it is created");
-    let (address, server) = (lab.address("m1"), "busybox:test nc -ll -p 80 -e /bin/busybox sh /server");
+    let address = lab.address("m1");
+    let server = "busybox:test nc -ll -p 80 -e /bin/busybox sh /server";
     lab.skep("m1", &format!("service create -d --init --config server --route {address} {server}")).expect("created");
     wait_for_answers(&lab, &format!("-k https://{address}/"));
 

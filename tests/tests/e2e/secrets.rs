@@ -40,7 +40,8 @@ fn reads(lab: &Lab, service: &str, path: &str, content: &str) {
 /// Files below `dir` that contain `needle`. The search stays on one file system, so it skips in-memory mounts.
 fn on_disk(dir: &Path, needle: &str) -> Vec<PathBuf> {
     let device = std::fs::metadata(dir).unwrap().dev();
-    let (mut found, mut open) = (Vec::new(), vec![dir.to_owned()]);
+    let mut found = Vec::new();
+    let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(meta) = entry.path().symlink_metadata() else { continue };

@@ -84,7 +84,8 @@ fn tasks_reach_each_other_by_name(lab: &Lab) {
     lab.docker("m1", create).unwrap();
     lab.wait_for_running("m1", "client", 5);
     for line in lab.running("m1", "client") {
-        let (task, node) = (line.split(' ').next().unwrap(), line.split(' ').nth(1).unwrap().to_owned());
+        let task = line.split(' ').next().unwrap();
+        let node = line.split(' ').nth(1).unwrap().to_owned();
         let container =
             lab.docker("m1", &["inspect", "--format", "{{.Status.ContainerStatus.ContainerID}}", task]).unwrap();
         let inside = |command: &[&str]| lab.docker("m1", &[&["exec", container.trim()], command].concat());
@@ -120,7 +121,8 @@ fn both_clients_print_the_same(lab: &Lab) {
         let words: Vec<&str> = line.split(' ').collect();
         // Retried, because a state may change between the two calls.
         eventually(line, || {
-            let (by_skep, by_docker) = (sorted(lab.skep("m1", &words)), sorted(lab.docker("m1", &words)));
+            let by_skep = sorted(lab.skep("m1", &words));
+            let by_docker = sorted(lab.docker("m1", &words));
             ensure!(by_skep == by_docker && !by_skep.is_empty(), "{by_skep:#?}\n{by_docker:#?}");
             Ok(())
         });

@@ -97,7 +97,8 @@ fn containers_restart_without_replacing_their_task() {
     let site = file(&lab, "site.yml", SITE);
     lab.skep("m1", &["apply", "-d", "--stack", "k", "-f", site.to_str().unwrap()]).unwrap();
     eventually("the sidecars have ended and begun again", || {
-        let (brief, ailing) = (runs(&lab, "brief"), runs(&lab, "ailing"));
+        let brief = runs(&lab, "brief");
+        let ailing = runs(&lab, "ailing");
         ensure!(brief >= 2 && ailing == 2, "{brief} {ailing}");
         Ok(())
     });

@@ -291,7 +291,8 @@ fn boot(version: &str, programs: Programs) -> Lab {
     let archive = format!("{}/releases/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     run(&format!("tar -C /var/tmp -xf '{archive}'"));
     // The archive has zeros in place of the programs of its images.
-    let (shim, busybox) = (skep_test_support::programs::shim(), skep_test_support::programs::static_busybox());
+    let shim = skep_test_support::programs::shim();
+    let busybox = skep_test_support::programs::static_busybox();
     for (inside, program) in [("whoami", shim), ("bin/busybox", busybox)] {
         run(&format!("find {} -path '*/fs/{inside}' -exec cp '{}' {{}} ';'", dir.display(), program.display()));
     }

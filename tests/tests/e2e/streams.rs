@@ -116,7 +116,7 @@ fn a_stream_is_complete_or_its_command_fails() {
     for (node, lines) in [("w1", &PRINTING[..]), ("m1", &PRINTING[..PRINTING.len() - 1])] {
         // This one fits into the buffers of the manager.
         let short = clients.pause("docker exec $task head -c 900000 /file");
-        let paused = Vec::from_iter(lines.iter().map(|line| (clients.pause(line), &file[..])));
+        let paused: Vec<_> = lines.iter().map(|line| (clients.pause(line), &file[..])).collect();
         let connection = connect(&addresses[0]);
         lab.lab(&["kill", node]).and_then(|_| lab.lab(&["start", node])).unwrap();
         wait_until_ready();
@@ -168,7 +168,8 @@ impl<'a> Clients<'a> {
     }
 
     fn command(&self, script: &str) -> Command {
-        let (mut command, home) = (Command::new("bash"), self.home.path());
+        let mut command = Command::new("bash");
+        let home = self.home.path();
         command.args(["-eo", "pipefail", "-c", &format!("PATH=$HOME:$PATH; {script}")]).current_dir(home);
         command.env("HOME", home).env("KUBECONFIG", "kubeconfig").env("print", PRINT).stdin(Stdio::null());
         command.env("task", std::fs::read_to_string(home.join("task")).unwrap_or_default().trim());

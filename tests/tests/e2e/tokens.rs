@@ -87,7 +87,9 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     write("ca.pem", &lab.skep("m1", "swarm ca").unwrap());
     let with = |program: &str, words: &str, token: &str| said(&mut client(&lab, folder.path(), program, words, token));
     let create = |words: &str| lab.skep("m1", &format!("token create {words}")).unwrap().trim().to_owned();
-    let (admin, viewer, ci) = (create("admin --role admin"), create("viewer"), create("ci --stack shop"));
+    let admin = create("admin --role admin");
+    let viewer = create("viewer");
+    let ci = create("ci --stack shop");
     let skep = |token: &str, words: &str| with("SKEP", words, token);
     let shows = |token: &str, words: &str, expected: &str| {
         let said = skep(token, words);

@@ -74,7 +74,8 @@ fn a_rolling_update_loses_no_request() {
     let rounds = [("start-first", 1), ("start-first", 5), ("stop-first", 1), ("stop-first", 2)];
     for (number, (order, parallelism)) in rounds.iter().enumerate() {
         let load = Load::start(&entries, 8);
-        let (variable, parallelism) = (format!("V={number}"), parallelism.to_string());
+        let variable = format!("V={number}");
+        let parallelism = parallelism.to_string();
         let began = Instant::now();
         let update = [
             "service",

@@ -32,7 +32,8 @@ fn packs(repository: &Path) -> Vec<PathBuf> {
 #[ignore = "needs root"]
 fn a_snapshot_brings_back_its_moment_and_keeps_what_it_replaces() {
     let counter = Counter::start(1);
-    let (lab, earliest) = (&counter.lab, last_number(&counter));
+    let lab = &counter.lab;
+    let earliest = last_number(&counter);
     lab.skep("m1", "volume snapshot data good").unwrap();
     let latest = last_number(&counter) + 1;
     counter.refused("volume snapshot data good", "has a snapshot good already");
@@ -127,7 +128,8 @@ fn damage_snapshot(repository: &Path, id: &str) {
 }
 
 fn locks_hold_between_skep_and_restic(counter: &Counter, repository: &Path, password: &str) {
-    let (lab, restic) = (&counter.lab, || restic_command(repository.to_str().unwrap(), password));
+    let lab = &counter.lab;
+    let restic = || restic_command(repository.to_str().unwrap(), password);
     let wait_for_locks = |count| {
         eventually("the repository has so many locks", || {
             let files = std::fs::read_dir(repository.join("locks"))?.flatten();
@@ -163,7 +165,8 @@ fn locks_hold_between_skep_and_restic(counter: &Counter, repository: &Path, pass
 #[ignore = "needs root"]
 fn a_scheduled_backup_replaces_a_node_that_is_lost() {
     let counter = Counter::start(1);
-    let (lab, files) = (&counter.lab, facts(&counter.files("w1")));
+    let lab = &counter.lab;
+    let files = facts(&counter.files("w1"));
     add_target(&counter);
     for volume in ["data", "files"] {
         lab.skep("m1", &["volume", "set", volume, "skep.backup=* * * * *"]).unwrap();

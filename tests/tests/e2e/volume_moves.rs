@@ -9,7 +9,8 @@ use crate::counter::{Counter, facts};
 #[ignore = "needs root"]
 fn volumes_follow_a_command_a_drain_and_a_constraint() {
     let counter = Counter::start(1);
-    let (lab, before) = (&counter.lab, facts(&counter.files("w1")));
+    let lab = &counter.lab;
+    let before = facts(&counter.files("w1"));
     lab.skep("m1", "volume move data w2").unwrap();
     counter.counts_on("w2");
     assert!(facts(&counter.files("w2")) == before);

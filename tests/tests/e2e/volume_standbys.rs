@@ -19,7 +19,8 @@ fn protect(counter: &Counter, failover: &str) -> usize {
 }
 
 fn has_copied(counter: &Counter, standby: &str) -> usize {
-    let (number, began) = (counter.log().last().unwrap().0, Instant::now());
+    let number = counter.log().last().unwrap().0;
+    let began = Instant::now();
     eventually(&format!("the standby on {standby} is up to date"), || {
         let waited = began.elapsed().as_secs();
         let listed = counter.lab.skep("m1", "volume ls --cluster --format {{.Standby}}")?;
@@ -41,7 +42,9 @@ fn assert_one_writer(counter: &Counter) {
 #[ignore = "needs root"]
 fn a_node_that_is_cut_off_stops_before_its_standby_takes_over() {
     let counter = Counter::start(1);
-    let (lab, files, copied) = (&counter.lab, facts(&counter.files("w1")), protect(&counter, "auto"));
+    let lab = &counter.lab;
+    let files = facts(&counter.files("w1"));
+    let copied = protect(&counter, "auto");
     counter.refused("volume failover data", "is up and has the volume");
     lab.detect_failures();
     // Only the shim is left to stop the writer.
@@ -66,9 +69,11 @@ fn a_node_that_is_cut_off_stops_before_its_standby_takes_over() {
 #[ignore = "needs root"]
 fn a_standby_takes_over_from_a_disk_that_has_turned_read_only() {
     let counter = Counter::start(1);
-    let (lab, copied) = (&counter.lab, protect(&counter, "auto"));
+    let lab = &counter.lab;
+    let copied = protect(&counter, "auto");
     // The container keeps its own mount and writes on, so only the lease can stop it.
-    let (before, folder) = (counter.log(), lab.daemon_root("w1").join("volumes/data").display().to_string());
+    let before = counter.log();
+    let folder = lab.daemon_root("w1").join("volumes/data").display().to_string();
     lab.lab(&["exec", "w1", "--", "mount", "--bind", "-o", "ro", &folder, &folder]).unwrap();
     assert!(counter.continues_on("w2", &before) > copied);
     assert_one_writer(&counter);
@@ -100,7 +105,8 @@ fn a_leased_volume_outlives_the_managers_or_its_standby_but_not_both() {
 #[ignore = "needs root"]
 fn without_a_lease_an_operator_decides() {
     let counter = Counter::start(1);
-    let (lab, copied) = (&counter.lab, protect(&counter, "manual"));
+    let lab = &counter.lab;
+    let copied = protect(&counter, "manual");
     lab.detect_failures();
     lab.lab(&["power-off", "w1"]).unwrap();
     // The copy is on disk, and needs no owner to be found again.

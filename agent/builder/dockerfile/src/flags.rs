@@ -85,7 +85,8 @@ impl Flags {
 
 /// One option without its quotes, and the text after it.
 fn flag(text: &str, escape: char) -> (String, &str) {
-    let (mut flag, mut quote) = (String::new(), None);
+    let mut flag = String::new();
+    let mut quote = None;
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
         if quote.is_none() && c.is_whitespace() {

@@ -218,7 +218,9 @@ fn from(rest: &str, flags: &mut Flags) -> Result<Kind, Error> {
 }
 
 fn run(rest: &str, line: &Line, flags: &mut Flags) -> Result<Run, Error> {
-    let (mounts, network, security) = (flags.values("mount")?, flags.value("network")?, flags.value("security")?);
+    let mounts = flags.values("mount")?;
+    let network = flags.value("network")?;
+    let security = flags.value("security")?;
     let wrong = |option: &str, value: &str| {
         Error::new(line.lines, format!("dockerfile parse error on line {}: invalid {option} {value:?}", line.lines.0))
     };

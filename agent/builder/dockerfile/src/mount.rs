@@ -133,7 +133,8 @@ impl Mount {
 
 /// Splits at commas, as a line of CSV: a field in quotes may have some.
 fn fields(text: &str) -> Vec<String> {
-    let (mut fields, mut is_quoted) = (vec![String::new()], false);
+    let mut fields = vec![String::new()];
+    let mut is_quoted = false;
     for c in text.chars() {
         match c {
             '"' => is_quoted = !is_quoted,

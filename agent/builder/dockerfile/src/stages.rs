@@ -75,7 +75,8 @@ impl Dockerfile {
                     if made.stages.len() == MAX_STAGES {
                         return Err(Error::new(line.lines, format!("more than {MAX_STAGES} stages")));
                     }
-                    let (text, lines) = (instruction.text, instruction.lines);
+                    let text = instruction.text;
+                    let lines = instruction.lines;
                     made.stages.push(Stage { name, image, platform, text, lines, instructions: Vec::new() });
                 }
                 (kind, Some(stage)) => stage.instructions.push(Instruction { kind, ..instruction }),
@@ -173,7 +174,8 @@ impl Dockerfile {
         let expand = |text: &str| {
             expander.word(text, &|name: &str| arguments.get(name).cloned()).map_err(|text| Error::new(*lines, text))
         };
-        let (name, platform) = (expand(image)?, expand(platform)?);
+        let name = expand(image)?;
+        let platform = expand(platform)?;
         if name.is_empty() {
             let text = format!("base name ({image}) should not be blank: give its ARG a value before the first FROM");
             return Err(Error::new(*lines, text));

@@ -3,7 +3,8 @@
 /// Splits at blanks outside quotes. Quotes and escape characters stay, because expansion needs them.
 pub fn raw_words(text: &str, escape: char) -> Vec<String> {
     let mut words = Vec::new();
-    let (mut word, mut quote) = (String::new(), None);
+    let mut word = String::new();
+    let mut quote = None;
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if quote.is_none() && c.is_whitespace() {

@@ -307,7 +307,7 @@ impl Cache {
         let folders = Prune { keep: MAX_FOLDERS, unused_for: Some(FOLDER_AGE), kinds, ..Prune::default() };
         let old = Prune { all: true, unused_for: Some(MAX_AGE), ..Prune::default() };
         let marks = self.list().into_iter().filter(|(entry, ..)| !entry.has_content());
-        let ids = Vec::from_iter(marks.skip(MAX_MARKS).map(|(entry, ..)| entry.id));
+        let ids: Vec<_> = marks.skip(MAX_MARKS).map(|(entry, ..)| entry.id).collect();
         let marks = (!ids.is_empty()).then(|| Prune { ids, ..Prune::default() });
         let mut removed = Vec::new();
         for prune in [folders, old, Prune { keep, ..Prune::default() }].into_iter().chain(marks) {
@@ -419,7 +419,9 @@ impl State {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        let (path, id, cache) = (std::mem::take(&mut self.path), std::mem::take(&mut self.id), self.cache.clone());
+        let path = std::mem::take(&mut self.path);
+        let id = std::mem::take(&mut self.id);
+        let cache = self.cache.clone();
         // At once, so that the next build finds it unused.
         let mut state = cache.lock();
         if let Some(users) = state.in_use.get_mut(&id) {

@@ -315,7 +315,9 @@ impl<'a, 'o> Layer<'a, 'o> {
         if let Some(owner) = self.copy.target.owner.or((!self.copy.target.keeps_owner).then_some((0, 0))) {
             (entry.uid, entry.gid) = owner;
         }
-        if let Some(mode) = self.copy.target.mode.as_ref().filter(|_| entry.kind != Kind::Symlink) {
+        if let Some(mode) = self.copy.target.mode.as_ref()
+            && entry.kind != Kind::Symlink
+        {
             entry.mode = mode.apply(entry.mode, entry.kind == Kind::Directory);
         }
         if node.is_dir() {
@@ -371,9 +373,11 @@ mod tests {
 
     #[test]
     fn a_target_is_a_file_or_a_directory_as_with_docker() {
-        let (lower, from) = (tree(&["app/old", "file"]), tree(&["a", "d/b", "d/e/c"]));
+        let lower = tree(&["app/old", "file"]);
+        let from = tree(&["a", "d/b", "d/e/c"]);
         symlink("/app", lower.path().join("link")).unwrap();
-        let (lower, from) = (lower.path(), from.path());
+        let lower = lower.path();
+        let from = from.path();
         let copied = |patterns: &[&str], target| copied(lower, from, patterns, target).map(|all| all.join("|"));
         assert_eq!(copied(&["a"], to("/x/y")), Ok("x/ 755 0:0|x/y 644 0:0 a".into()));
         assert_eq!(copied(&["a"], to("/x/")), Ok("x/ 755 0:0|x/a 644 0:0 a".into()));
@@ -388,7 +392,8 @@ mod tests {
 
     #[test]
     fn options_change_owners_modes_and_paths() {
-        let (lower, from) = (tree(&[]), tree(&["d/e/c", "d/x.md"]));
+        let lower = tree(&[]);
+        let from = tree(&["d/e/c", "d/x.md"]);
         let copied = |target| copied(lower.path(), from.path(), &["d/./e", "d/x.md"], target).unwrap().join("|");
         let owned = Target { owner: Some((5, 6)), mode: Some("600".parse().unwrap()), ..to("/n/") };
         assert_eq!(copied(owned), "n/ 600 5:6|n/c 600 5:6 d/e/c|n/x.md 600 5:6 d/x.md");
@@ -403,7 +408,8 @@ mod tests {
     #[test]
     fn new_directories_are_made_as_by_mkdir() {
         use std::os::unix::fs::{MetadataExt, PermissionsExt};
-        let (lower, from) = (tree(&["shared/old"]), tree(&["private/a", "b", "c"]));
+        let lower = tree(&["shared/old"]);
+        let from = tree(&["private/a", "b", "c"]);
         fs::set_permissions(from.path().join("private"), fs::Permissions::from_mode(0o700)).unwrap();
         fs::set_permissions(lower.path().join("shared"), fs::Permissions::from_mode(0o2775)).unwrap();
         let group = fs::metadata(lower.path().join("shared")).unwrap().gid();

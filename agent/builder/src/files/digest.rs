@@ -136,7 +136,8 @@ impl Hasher<'_, '_> {
         if entry.kind != Kind::File || entry.size == 0 {
             return Ok(());
         }
-        let (known, stat) = (self.known, *node.stat());
+        let known = self.known;
+        let stat = *node.stat();
         if entry.size >= LARGE {
             let file = node.read()?;
             self.made.spawn(move || content(known, &stat, || read(file, &mut vec![0; BUFFER])))?;

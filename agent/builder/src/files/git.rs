@@ -238,7 +238,9 @@ impl<'f> Fetch<'f> {
                 // Not after a redirect to another host, nor to one that would send it in the clear.
                 let is_safe =
                     found.host == address.host && (found.scheme == address.scheme || found.scheme == GitScheme::Https);
-                if let Some(value) = login.or(given).filter(|_| is_safe) {
+                if let Some(value) = login.or(given)
+                    && is_safe
+                {
                     git.set("http.extraHeader", format!("Authorization: {value}"));
                 }
                 git.allow(if found.scheme == GitScheme::Https { "https" } else { "http" });
@@ -265,7 +267,7 @@ impl<'f> Fetch<'f> {
                 git.set("alias.over-ssh", format!("!{ssh} -p {port} --"));
                 git.env("GIT_SSH_COMMAND", ssh);
                 git.env("GIT_SSH_VARIANT", "ssh");
-                if let Some(agent) = self.access.ssh_agent.as_ref().filter(|_| is_client_s) {
+                if is_client_s && let Some(agent) = self.access.ssh_agent.as_ref() {
                     git.env("SSH_AUTH_SOCK", agent.display().to_string());
                 }
                 git.allow("ssh");

@@ -57,9 +57,9 @@ async fn find(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<(
         ),
         None => (vec!["HEAD".into()], "it has no commit on its default branch: push one, or name a branch".into()),
     };
-    let arguments = Vec::from_iter(["ls-remote", "origin"].into_iter().chain(names.iter().map(String::as_str)));
+    let arguments: Vec<_> = ["ls-remote", "origin"].into_iter().chain(names.iter().map(String::as_str)).collect();
     let listed = git.run(&arguments).await?;
-    let entries = Vec::from_iter(listed.lines().filter_map(|line| line.split_once('\t')));
+    let entries: Vec<_> = listed.lines().filter_map(|line| line.split_once('\t')).collect();
     let found = names.iter().find_map(|wanted| entries.iter().find(|(_, name)| name == wanted));
     let (commit, name) = found.ok_or(GitError::Invalid(missing))?;
     Ok(((*commit).to_owned(), name.trim_end_matches("^{}").to_owned()))

@@ -161,7 +161,8 @@ impl Git {
             // The program that writes the pack starts only when the server has answered, and inherits this.
             let _ = prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(bytes), maximum: Some(bytes) });
         }
-        let (output, errors) = (child.stdout.take(), child.stderr.take());
+        let output = child.stdout.take();
+        let errors = child.stderr.take();
         let (output, errors) = tokio::try_join!(read(output), read(errors))?;
         let status = child.wait().await?;
         group.ended();

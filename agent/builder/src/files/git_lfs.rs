@@ -142,7 +142,7 @@ fn beside(address: &GitAddress) -> String {
 
 impl Server<'_> {
     async fn batch(&self, files: &[File]) -> Result<Batch, GitError> {
-        let objects = Vec::from_iter(files.iter().map(|file| &file.pointer));
+        let objects: Vec<_> = files.iter().map(|file| &file.pointer).collect();
         let body = serde_json::json!({"operation": "download", "transfers": ["basic"], "objects": objects});
         let mut headers = self.headers(&self.endpoint);
         headers.extend(["Accept", "Content-Type"].map(|name| (name.to_owned(), MEDIA_TYPE.to_owned())));
@@ -164,7 +164,8 @@ impl Server<'_> {
         let mut content = self.client.send(&link.href, &self.headers(link), None).await.map_err(failed)?;
         let wrong = || GitError::Failed("the server sends another content than the commit names".to_owned());
         let mut out = tokio::fs::File::create(&file.path).await?;
-        let (mut hasher, mut left) = (Hasher::default(), file.pointer.size);
+        let mut hasher = Hasher::default();
+        let mut left = file.pointer.size;
         while let Some(part) = content.try_next().await? {
             left = left.checked_sub(part.len() as u64).ok_or_else(wrong)?;
             hasher.update(&part);

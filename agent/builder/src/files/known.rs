@@ -25,7 +25,8 @@ struct Version {
 impl Version {
     /// Whether a later write has another version.
     fn is_final(&self) -> bool {
-        let (seconds, nanos) = (u64::try_from(self.changed.0), u32::try_from(self.changed.1));
+        let seconds = u64::try_from(self.changed.0);
+        let nanos = u32::try_from(self.changed.1);
         let (Ok(seconds), Ok(nanos)) = (seconds, nanos) else { return false };
         let changed = SystemTime::UNIX_EPOCH + Duration::new(seconds, nanos);
         changed.elapsed().is_ok_and(|age| age > TICK)
@@ -74,7 +75,8 @@ mod tests {
 
     #[test]
     fn a_file_is_read_again_after_a_change_only() {
-        let (dir, known) = (tempfile::tempdir().unwrap(), KnownFiles::default());
+        let dir = tempfile::tempdir().unwrap();
+        let known = KnownFiles::default();
         let path = dir.path().join("a");
         let mut reads = 0;
         let mut digest = |size: i64| {

@@ -74,7 +74,8 @@ fn memory(BudgetUse { memory, memory_limit, reserve, .. }: &BudgetUse) -> Check 
 fn kills(kills: &[Kill]) -> Option<Check> {
     let latest = kills.first()?;
     let show = |kill: &Kill| format!("{}{}", kill.owner, if kill.is_own_limit { " at its own limit" } else { "" });
-    let (minutes, victims) = (KILLS_SHOWN.as_secs() / 60, Vec::from_iter(kills.iter().map(show)).join(", "));
+    let minutes = KILLS_SHOWN.as_secs() / 60;
+    let victims = kills.iter().map(show).collect::<Vec<_>>().join(", ");
     let text = format!("memory ran out in the last {minutes} minutes, and the kernel killed a process of {victims}");
     Some(if kills.iter().any(|kill| !kill.is_own_limit && kill.owner != Owner::Build) {
         Check::failed("oom", text, LIMIT)
@@ -113,7 +114,7 @@ fn rank(consumers: &[Consumer], amount: fn(&Consumer) -> u64, of_host: u64) -> V
     for consumer in consumers {
         *sums.entry(consumer.owner.to_string()).or_default() += amount(consumer);
     }
-    let mut ranked = Vec::from_iter(sums);
+    let mut ranked: Vec<_> = sums.into_iter().collect();
     ranked.sort_by_key(|(_, amount)| Reverse(*amount));
     ranked
 }
@@ -126,7 +127,8 @@ mod tests {
     fn available_memory_is_judged_by_share_and_by_size() {
         let judged = |available: u64, whole: u64| {
             let mut used = BudgetUse::default();
-            (used.memory.available, used.memory.total) = (available << 20, whole << 20);
+            used.memory.available = available << 20;
+            used.memory.total = whole << 20;
             memory(&used).outcome
         };
         assert_eq!([judged(200, 1024), judged(600, 65_536)], [Outcome::Ok; 2]);
@@ -159,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_small_limit_of_its_own_counts_too() {
-        let (processes, mut found) = (Processes { current: 40, limit: Some(40) }, Resources::default());
+        let processes = Processes { current: 40, limit: Some(40) };
+        let mut found = Resources::default();
         let used = BudgetUse { limited: vec![processes], ..BudgetUse::default() };
         check(&used, || vec![Consumer { owner: Owner::Service("web".into()), memory: 0, processes }], &mut found);
         assert_eq!(found.culprits, ["service web"]);

@@ -115,7 +115,8 @@ fn has_stopped_writing(mountinfo: &str, device: u64) -> bool {
 
 fn is_full(dir: &Path) -> bool {
     rustix::fs::statvfs(dir).is_ok_and(|fs| {
-        let (free, whole) = (fs.f_bavail.saturating_mul(fs.f_frsize), fs.f_blocks.saturating_mul(fs.f_frsize));
+        let free = fs.f_bavail.saturating_mul(fs.f_frsize);
+        let whole = fs.f_blocks.saturating_mul(fs.f_frsize);
         free < FULL.1.min(whole / 100 * FULL.0) || (fs.f_files > 0 && fs.f_favail < FULL_INODES)
     })
 }

@@ -99,7 +99,8 @@ fn count(folders: &BTreeMap<PathBuf, Kind>, device: u64) -> Vec<DiskUser> {
         let new = Walk { user: DiskUser::new(kind.clone()), top: dir.clone(), open: None, folders, largest };
         walks.entry(kind).or_insert(new).folders.push_back(dir.clone());
     }
-    let (began, mut linked) = (Instant::now(), HashSet::new());
+    let began = Instant::now();
+    let mut linked = HashSet::new();
     while walks.values().any(Walk::has_more) && began.elapsed() < COUNTING {
         for walk in walks.values_mut() {
             for _ in 0..TURN {
@@ -183,16 +184,17 @@ mod tests {
     #[test]
     fn each_block_counts_once_and_for_the_innermost_folder() {
         let dir = tempfile::tempdir().unwrap();
-        let (own, layer) = (dir.path().to_owned(), dir.path().join("upper"));
+        let own = dir.path().to_owned();
+        let layer = dir.path().join("upper");
         fs::create_dir_all(layer.join("var")).unwrap();
-        let noise = |mib: usize| Vec::from_iter((0..mib << 17).flat_map(|_| rand::random::<u64>().to_le_bytes()));
+        let noise = |mib: usize| (0..mib << 17).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect::<Vec<_>>();
         fs::write(layer.join("var/app.log"), noise(2)).unwrap();
         fs::File::create(layer.join("sparse")).unwrap().set_len(1 << 30).unwrap();
         fs::write(own.join("log"), noise(1)).unwrap();
         fs::hard_link(own.join("log"), own.join("again")).unwrap();
         let folders = [(own, Kind::Logs("a".into())), (layer, Kind::Layer("a".into()))].into();
         let users = count(&folders, dir.path().metadata().unwrap().dev()).into_iter();
-        let found = Vec::from_iter(users.map(|user| (user.bytes >> 20, user.files, user.largest_file)));
+        let found: Vec<_> = users.map(|user| (user.bytes >> 20, user.files, user.largest_file)).into_iter().collect();
         assert_eq!(found, [(2, 3, Some("/var/app.log".into())), (1, 1, None)]);
     }
 }

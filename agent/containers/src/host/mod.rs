@@ -36,7 +36,9 @@ pub struct Resources {
 impl NodeEngine {
     /// Blocks, for some seconds if a disk is nearly full.
     pub fn check_resources(&self) -> Resources {
-        let (root, containers, mut found) = (&self.inner.facts.root, &self.runner.containers, Resources::default());
+        let root = &self.inner.facts.root;
+        let containers = &self.runner.containers;
+        let mut found = Resources::default();
         disk::check(root, |dir| self.inner.disk_users.of(dir, || self.written_folders()), &mut found);
         match containers.budget_use() {
             Ok(used) => budget::check(&used, || containers.consumers(), &mut found),
@@ -56,7 +58,8 @@ impl NodeEngine {
     fn written_folders(&self) -> BTreeMap<PathBuf, Kind> {
         let root = &self.inner.facts.root;
         let own = std::fs::read_dir(root).into_iter().flatten().flatten();
-        let mut folders = BTreeMap::from_iter(own.map(|entry| (entry.path(), Kind::Own(entry.path()))));
+        let mut folders: BTreeMap<_, _> =
+            own.map(|entry| (entry.path(), Kind::Own(entry.path()))).into_iter().collect();
         folders.extend(["build", "content", "ingest", "layers"].map(|name| (root.join(name), Kind::Images)));
         for Folders { name, layer, own, binds } in self.runner.containers.folders() {
             folders.extend(
@@ -72,5 +75,5 @@ impl NodeEngine {
 
 /// The end of a check's text.
 fn largest(consumers: impl Iterator<Item = String>) -> String {
-    format!("; the largest are {}", Vec::from_iter(consumers.take(NAMED)).join(", "))
+    format!("; the largest are {}", consumers.take(NAMED).into_iter().collect::<Vec<_>>().join(", "))
 }

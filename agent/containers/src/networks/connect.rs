@@ -168,7 +168,9 @@ impl NodeEngine {
                 }
                 _ => reference == target.name(),
             };
-            positions.extend(is_target.then_some(at));
+            if is_target {
+                positions.push(at);
+            }
         }
         Ok(positions)
     }
@@ -186,7 +188,8 @@ impl NodeEngine {
         let live = is_live(container.state.status);
         let known = self.positions(&target, &endpoints, &local).await?.first().copied();
         if known.is_some() && live {
-            let (name, network) = (&container.config.name, target.name());
+            let name = &container.config.name;
+            let network = target.name();
             let text = format!("endpoint with name {name} already exists in network {network}");
             return Err(EngineError::Forbidden(text));
         }
@@ -329,8 +332,8 @@ impl NodeEngine {
 /// file is written in place, because it is mounted in the container.
 async fn rewrite_hosts(path: &Path, names: &str, before: &Sandbox, after: &Sandbox) -> std::io::Result<()> {
     let text = tokio::fs::read_to_string(path).await?;
-    let (before, after): (Vec<IpAddr>, Vec<IpAddr>) =
-        (before.own_addresses().collect(), after.own_addresses().collect());
+    let before: Vec<IpAddr> = before.own_addresses().collect();
+    let after: Vec<IpAddr> = after.own_addresses().collect();
     let changed = etc::move_hosts(&text, names, &before, &after);
     if changed == text {
         return Ok(());

@@ -30,7 +30,8 @@ impl NodeEngine {
         let owner = Owner::of(&self.inspect(id)?.config);
         let _lock = self.runner.lock(owner).await;
         let Container { mut config, state, .. } = self.inspect(id)?;
-        let (name, action) = (&network.name, if endpoint.is_some() { "connect" } else { "disconnect" });
+        let name = &network.name;
+        let action = if endpoint.is_some() { "connect" } else { "disconnect" };
         let Some(identity) = &mut config.identity else { return Err(EngineError::NoSuchContainer(id.to_string())) };
         let known = identity.joined.iter().position(|other| other.network == *name);
         match (&endpoint, known) {

@@ -127,7 +127,9 @@ impl Networks {
                 let subnets: Vec<Subnet> = bridge.map_or_else(known, |bridge| bridge.subnets.clone());
                 let subnets_have_ipv6 = subnets.iter().any(|subnet| subnet.gateway.is_ipv6());
                 let mut options = stored.options.clone();
-                if let Some(bridge) = bridge.filter(|_| stored.name == plan::BRIDGE) {
+                if let Some(bridge) = bridge
+                    && stored.name == plan::BRIDGE
+                {
                     // Scripts read the link's name here.
                     options.insert("com.docker.network.bridge.default_bridge".to_owned(), "true".to_owned());
                     options.insert("com.docker.network.bridge.name".to_owned(), bridge.link.clone());

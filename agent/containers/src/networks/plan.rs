@@ -90,7 +90,8 @@ fn join_all(
                 let text = format!("a link-local address on {}, a network of the cluster,", endpoint.network);
                 return Err(EngineError::Unsupported(text));
             }
-            let (network, addresses) = (attachment.network, attachment.addresses.clone());
+            let network = attachment.network;
+            let addresses = attachment.addresses.clone();
             add_settings(&mut request, endpoint, &LinkedNetwork::Cluster(network))?;
             request.overlays.push(OverlayJoin { network, addresses, names });
             continue;

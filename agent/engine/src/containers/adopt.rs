@@ -126,7 +126,10 @@ impl Containers {
             entry.update(|r| r.state.status = ContainerStatus::Exited);
         }
         // A daemon that died during a start leaves a shim whose container was created but never started.
-        if let Some(exit) = exit.filter(|_| entry.paths.run().exists() && record.state.pid == 0) {
+        if let Some(exit) = exit
+            && entry.paths.run().exists()
+            && record.state.pid == 0
+        {
             entry.update(|r| r.state.finished_at = Some(Timestamp(exit.at_nanos / 1_000_000)));
         }
         self.clean_up(&entry, &mut run_state, true);

@@ -178,23 +178,30 @@ impl Containers {
     /// Blocks.
     pub fn consumers(&self) -> Vec<Consumer> {
         let running = self.entries().into_iter().filter(|entry| entry.read(|record| record.state.pid != 0));
-        Vec::from_iter(running.map(|entry| {
-            let (cgroups, name) = (self.cgroups_of(&entry), entry.id.to_string());
-            Consumer {
-                owner: self.owner(&entry),
-                memory: budget::demand(&cgroups, &name).held,
-                processes: budget::processes(&cgroups, &name),
-            }
-        }))
+        running
+            .map(|entry| {
+                let cgroups = self.cgroups_of(&entry);
+                let name = entry.id.to_string();
+                Consumer {
+                    owner: self.owner(&entry),
+                    memory: budget::demand(&cgroups, &name).held,
+                    processes: budget::processes(&cgroups, &name),
+                }
+            })
+            .into_iter()
+            .collect()
     }
 
     pub fn folders(&self) -> Vec<Folders> {
-        Vec::from_iter(self.entries().into_iter().map(|entry| {
-            let container = entry.view();
-            let binds = container.mounts.into_iter().filter(|mount| mount.kind == "bind" && mount.writable);
-            let binds = binds.map(|mount| mount.source).collect();
-            Folders { name: container.config.name, layer: entry.paths.upper(), own: entry.paths.dir.clone(), binds }
-        }))
+        self.entries()
+            .into_iter()
+            .map(|entry| {
+                let container = entry.view();
+                let binds = container.mounts.into_iter().filter(|mount| mount.kind == "bind" && mount.writable);
+                let binds = binds.map(|mount| mount.source).collect();
+                Folders { name: container.config.name, layer: entry.paths.upper(), own: entry.paths.dir.clone(), binds }
+            })
+            .collect()
     }
 
     /// Call it while the container has its cgroup.

@@ -28,7 +28,9 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     if empty.is_empty() && !lacks_dir {
         return Ok(());
     }
-    let (upper, work, target) = (paths.upper(), paths.work(), paths.rootfs());
+    let upper = paths.upper();
+    let work = paths.work();
+    let target = paths.rootfs();
     Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &target }.mount(OverlayApi::default())?;
     let copied = empty.iter().try_for_each(|mount| {
         let volume = subpaths::open_source(&record.config.spec, mount)?;
@@ -72,7 +74,8 @@ type Links = HashMap<(u64, u64), PathBuf>;
 fn copy_dir(from: &Path, to: &Path, links: &mut Links) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         let meta = fs::symlink_metadata(&source)?;
         let kind = meta.file_type();
         if kind.is_dir() {
@@ -122,7 +125,8 @@ fn copy_metadata(from: &Path, to: &Path, meta: &fs::Metadata) -> io::Result<()> 
 /// system supports none.
 fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
     // Linux's maximum for the list and for one value.
-    let (mut names, mut value) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+    let mut names = vec![0; 64 << 10];
+    let mut value = vec![0; 64 << 10];
     let length = match rustix::fs::listxattr(from, &mut names[..]) {
         Err(Errno::NOTSUP) => return Ok(()),
         length => length?,
@@ -147,7 +151,8 @@ mod tests {
     #[test]
     fn files_are_copied_with_their_links_times_and_attributes() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         fs::create_dir_all(from.join("below")).unwrap();
         fs::create_dir(&to).unwrap();
         fs::write(from.join("a"), "content").unwrap();

@@ -160,7 +160,9 @@ impl Containers {
             return Ok(None);
         }
         let (attached, client) = pair(wanted, tty, true);
-        let (session, containers, exec) = (session.clone(), self.clone(), exec.to_owned());
+        let session = session.clone();
+        let containers = self.clone();
+        let exec = exec.to_owned();
         skep_io::task::spawn(pump(connection, client, move |code| containers.end_session(&exec, &session, code)));
         Ok(Some(attached))
     }
@@ -211,7 +213,8 @@ impl Containers {
         if devices.is_empty() {
             return Vec::new();
         }
-        let (parse, devices) = (self.inner.config.parse_cdi, devices.to_vec());
+        let parse = self.inner.config.parse_cdi;
+        let devices = devices.to_vec();
         let read = move || cdi::inject(parse, &devices).unwrap_or_default().env;
         skep_io::task::spawn_blocking(read).await.unwrap_or_default()
     }
@@ -271,7 +274,8 @@ async fn user_of(
     name: &str,
     unknown: fn(String) -> ContainerError,
 ) -> Result<User, ContainerError> {
-    let (name, groups) = (name.to_owned(), entry.read(|record| record.config.spec.groups.clone()));
+    let name = name.to_owned();
+    let groups = entry.read(|record| record.config.spec.groups.clone());
     let root =
         entry.root().ok_or_else(|| ContainerError::Conflict(format!("container {} is not running", entry.id)))?;
     blocking(move || {

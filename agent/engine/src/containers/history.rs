@@ -69,8 +69,8 @@ impl Record {
     pub(super) fn live_log(&self, paths: &Paths) -> Option<LiveLog> {
         let origin = Origin::of(&self.config)?;
         let files = self.log_settings().ok().filter(|settings| settings.readable)?.files?;
-        let (container, state) =
-            (self.config.id, if self.state.pid == 0 { LogState::Stopped } else { LogState::Growing });
+        let container = self.config.id;
+        let state = if self.state.pid == 0 { LogState::Stopped } else { LogState::Growing };
         Some(LiveLog { container, origin, path: paths.log(&container.to_string()), max_size: files.max_size, state })
     }
 }
@@ -128,17 +128,22 @@ impl Containers {
     pub async fn archive_logs(&self) {
         let Ok(history) = self.history() else { return std::future::pending().await };
         let archiver = Arc::new(Mutex::new(Archiver::new(history, Arc::new(self.clone()))));
-        let (mut events, mut was_failing) = (self.events(), false);
+        let mut events = self.events();
+        let mut was_failing = false;
         loop {
             while matches!(events.try_recv(), Ok(_) | Err(TryRecvError::Lagged(_))) {}
-            let (archiver, root, now) = (archiver.clone(), self.inner.config.root.clone(), (self.inner.config.clock)());
+            let archiver = archiver.clone();
+            let root = self.inner.config.root.clone();
+            let now = (self.inner.config.clock)();
             let shortage = move || {
                 let bytes =
                     |disk: rustix::fs::StatVfs| [disk.f_bavail, disk.f_blocks].map(|n| n.saturating_mul(disk.f_frsize));
                 rustix::fs::statvfs(&root).map(bytes).map_or(0, |[free, whole]| history::shortage(free, whole))
             };
             let round = blocking(move || archiver.lock().round(now, &shortage)).await;
-            if let Some(error) = round.as_ref().err().filter(|_| !was_failing) {
+            if let Some(error) = round.as_ref().err()
+                && !was_failing
+            {
                 tracing::warn!(%error, "cannot archive the logs of tasks");
             }
             was_failing = round.is_err();

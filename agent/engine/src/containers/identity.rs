@@ -15,7 +15,7 @@ impl Containers {
                 entry.read(|one| one.config.identity.as_deref().is_some_and(has_name).then_some(one.created_at))?;
             Some((entry.progress.borrow().running, created_at, entry.id))
         });
-        let mut named = Vec::from_iter(named);
+        let mut named: Vec<_> = named.into_iter().collect();
         named.sort_unstable();
         named.into_iter().map(|(.., id)| id).collect()
     }
@@ -33,7 +33,7 @@ impl Containers {
         let name =
             self.entry(id).ok().and_then(|entry| entry.read(|one| Some(one.config.identity.as_ref()?.name.clone())));
         let all = name.iter().flat_map(|name| self.with_identity(name)).filter_map(|id| self.entry(id).ok());
-        let mut all = Vec::from_iter(all);
+        let mut all: Vec<_> = all.into_iter().collect();
         all.sort_by_key(|entry| entry.read(|record| record.created_at));
         all.pop();
         for entry in all.iter().filter(|entry| !entry.progress.borrow().running) {

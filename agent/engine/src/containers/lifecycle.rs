@@ -50,7 +50,8 @@ impl Containers {
         }
         self.inner.config.runtimes.find(&new.config.isolation.runtime).map_err(ContainerError::Invalid)?;
         mounts::check_targets(&new.mounts).map_err(invalid)?;
-        let (id, name) = (new.config.id, new.config.name.clone());
+        let id = new.config.id;
+        let name = new.config.name.clone();
         let paths = Paths { dir: self.inner.config.root.join(id.to_string()) };
         let now = (self.inner.config.clock)();
         new.config.log = with_default(new.config.log, self.inner.config.log.as_ref());
@@ -67,7 +68,8 @@ impl Containers {
         // Holds the operation lock until everything is on disk, so that an incomplete container cannot be started.
         let mut run_state = entry.run_state.lock().await;
         self.insert(&entry, &name)?;
-        let (written, all) = (entry.clone(), self.inner.config.root.clone());
+        let written = entry.clone();
+        let all = self.inner.config.root.clone();
         let permit = self.inner.permits.acquire().await;
         let made = blocking(move || {
             let failed = |e| ContainerError::internal("writing the container's files", e);
@@ -127,9 +129,14 @@ impl Containers {
 
     /// Cleans up after the run in the background, because unmounting and removing cgroups wait for the kernel.
     pub(super) fn clean_up(&self, entry: &Arc<Entry>, run_state: &mut RunState, shim_is_left: bool) {
-        let (inner, id, paths) = (self.inner.clone(), entry.id.to_string(), entry.paths.clone());
-        let (gone, cgroups) = (tokio::sync::oneshot::channel(), self.cgroups_of(entry));
-        let (files, unmounting, root) = (entry.paths.clone(), run_state.unmounting.take(), entry.replace_root(None));
+        let inner = self.inner.clone();
+        let id = entry.id.to_string();
+        let paths = entry.paths.clone();
+        let gone = tokio::sync::oneshot::channel();
+        let cgroups = self.cgroups_of(entry);
+        let files = entry.paths.clone();
+        let unmounting = run_state.unmounting.take();
+        let root = entry.replace_root(None);
         let processes = skep_io::task::spawn(async move {
             if shim_is_left && let Ok(mut shim) = Connection::open(&paths.run()).await {
                 // The shim's answer is that it exits.
@@ -244,9 +251,12 @@ impl Containers {
         if let Some(Err(error)) = join(processes).await {
             tracing::warn!(container.id = %id, %error, "ending the processes of the last run");
         }
-        let (cgroups, paths, name) = (self.cgroups_of(&entry), entry.paths.clone(), id.to_string());
+        let cgroups = self.cgroups_of(&entry);
+        let paths = entry.paths.clone();
+        let name = id.to_string();
         let trash = self.trash(&name);
-        let (moved, inner) = (trash.clone(), self.inner.clone());
+        let moved = trash.clone();
+        let inner = self.inner.clone();
         let log = inner
             .history
             .get()
@@ -346,7 +356,8 @@ pub(super) fn unmount_on_node(entry: &Entry, run_state: &mut RunState) {
 /// Waits until the last run is cleaned up.
 pub(super) async fn finish_cleanup(run_state: &mut RunState) -> std::io::Result<()> {
     let (processes, files) = run_state.cleanup.take().unzip();
-    let (processes, files) = (join(processes).await, join(files).await);
+    let processes = join(processes).await;
+    let files = join(files).await;
     processes.unwrap_or(Ok(())).and(files.unwrap_or(Ok(())))
 }
 

@@ -67,7 +67,7 @@ impl Containers {
     /// What those of these containers that run have used until now, by the caller's keys.
     pub async fn used_by<K: Send + 'static>(&self, containers: Vec<(K, ContainerId)>) -> Vec<(K, Used)> {
         let find = |(key, id): (K, ContainerId)| Some((key, id, self.cgroups_of(&*self.entry(id).ok()?)));
-        let found = Vec::from_iter(containers.into_iter().filter_map(find));
+        let found: Vec<_> = containers.into_iter().filter_map(find).collect();
         let used =
             |(key, id, cgroups): (K, ContainerId, _)| Some((key, load::of_container(&cgroups, &id.to_string(), None)?));
         // Fails only if the daemon stops.
@@ -104,7 +104,8 @@ impl Containers {
         let newest = |(id, series): (&ContainerId, &Series)| Some((*id, *series.points.back()?));
         let points: Vec<_> = self.inner.loads.points().containers.iter().filter_map(newest).collect();
         let with_origin = |(id, point)| Some((self.entry(id).ok()?.read(|record| Origin::of(&record.config))?, point));
-        let (points, now) = (points.into_iter().filter_map(with_origin).collect(), (self.inner.config.clock)());
+        let points = points.into_iter().filter_map(with_origin).collect();
+        let now = (self.inner.config.clock)();
         super::blocking(move || history.record_load(now, points)).await
     }
 
@@ -114,7 +115,8 @@ impl Containers {
         let mut containers = Vec::new();
         for (id, series) in points.containers.iter().filter(|(_, series)| !series.points.is_empty()) {
             let Ok(entry) = self.entry(*id) else { continue };
-            let (id, name) = (id.to_string(), entry.read(|record| record.config.name.clone()));
+            let id = id.to_string();
+            let name = entry.read(|record| record.config.name.clone());
             let cpu_nanos = series.last.map_or(0, |(_, used)| used.cpu);
             containers.push(ContainerLoad {
                 points: series.shown(query.containers.contains(&id)),
@@ -147,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_point_is_the_use_since_the_one_before_and_an_hour_is_kept() {
-        let (mut series, start) = (Series::default(), Instant::now());
+        let mut series = Series::default();
+        let start = Instant::now();
         let at = |n: u64| start + Duration::from_secs(10 * n);
         series.add(at(0), Used { cpu: 5, memory: 1 });
         assert!(series.shown(true).is_empty());

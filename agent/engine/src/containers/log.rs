@@ -107,7 +107,9 @@ impl Entry {
         if forwarder.is_some() {
             return;
         }
-        let (progress, log, id) = (self.progress.subscribe(), self.log_path(), self.id);
+        let progress = self.progress.subscribe();
+        let log = self.log_path();
+        let id = self.id;
         *forwarder = Some(skep_io::task::spawn(async move {
             let driver = record.config.log.clone().unwrap_or_default();
             let open = move || Forwarder::open(&receiver, &driver, &record.log_subject(), &log);

@@ -52,7 +52,10 @@ impl Containers {
         let kills = self.cgroups_of(entry).oom_file(&entry.id.to_string()).map_or(0, |file| oom::kills(&file));
         let is_news = kills > entry.read(|record| record.oom_kills);
         if is_news {
-            entry.update(|record| (record.oom_kills, record.state.oom_killed) = (kills, true));
+            entry.update(|record| {
+                record.oom_kills = kills;
+                record.state.oom_killed = true;
+            });
             self.note_kill(entry);
             self.publish(entry.id, EventKind::Oom);
         }

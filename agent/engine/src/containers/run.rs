@@ -117,7 +117,9 @@ pub fn begin(
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed("clearing the last run")(e)),
         _ => fs::create_dir_all(&run).map_err(failed("creating the run directory"))?,
     }
-    let (rootfs, upper, work) = (paths.rootfs(), paths.upper(), paths.work());
+    let rootfs = paths.rootfs();
+    let upper = paths.upper();
+    let work = paths.work();
     let is_new = record.state.started_at.is_none() || fs::read_dir(&upper).is_ok_and(|mut all| all.next().is_none());
     Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &rootfs }
         .mount(config.overlay)

@@ -56,7 +56,8 @@ impl Shims {
     /// make the mount writable. Blocking.
     pub fn init(&self) -> io::Result<PathBuf> {
         let dir = self.init_dir.lock();
-        let (path, incomplete) = (dir.join("docker-init"), dir.join("incomplete"));
+        let path = dir.join("docker-init");
+        let incomplete = dir.join("incomplete");
         if !path.exists() {
             fs::create_dir_all(&*dir)?;
             self.sealed()?.copy_to(&incomplete)?;

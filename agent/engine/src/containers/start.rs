@@ -37,7 +37,8 @@ impl Containers {
             run_state.failures = 0;
             entry.update(|r| {
                 r.restart_count = if options.again { r.restart_count.saturating_add(1) } else { 0 };
-                (r.stopped_by_hand, r.was_stopped) = (false, false);
+                r.stopped_by_hand = false;
+                r.was_stopped = false;
                 r.network.clone_from(&options.network);
                 r.linked_env.clone_from(&options.linked_env);
             });
@@ -113,7 +114,9 @@ impl Containers {
         files: Vec<ContainerFile>,
     ) -> Result<(), ContainerError> {
         let inner = self.inner.clone();
-        let (mut record, paths, etc) = (entry.record(), entry.paths.clone(), run_state.options.etc.clone());
+        let mut record = entry.record();
+        let paths = entry.paths.clone();
+        let etc = run_state.options.etc.clone();
         let again = run_state.options.again && record.intent.is_none();
         let root = blocking(move || {
             if again {
@@ -245,7 +248,8 @@ impl Containers {
     /// policy here, which needs the options of the last start.
     pub(super) async fn ended(&self, entry: Arc<Entry>, exit: Option<ExitRecord>, restarts: bool) {
         if exit.is_none() {
-            let (cgroups, id) = (self.cgroups_of(&entry), entry.id.to_string());
+            let cgroups = self.cgroups_of(&entry);
+            let id = entry.id.to_string();
             // First of all, because processes that survived the shim have lost their streams.
             let _ = skep_io::task::spawn_blocking(move || cgroups.kill_all(&id)).await;
         }

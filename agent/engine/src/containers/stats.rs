@@ -65,7 +65,8 @@ impl Containers {
     async fn measure(self, entry: Arc<Entry>, sender: watch::Sender<Reading>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut probe, mut before) = (None, None);
+        let mut probe = None;
+        let mut before = None;
         loop {
             timer.tick().await;
             if !self.is_watched(&entry, &sender) {
@@ -73,7 +74,8 @@ impl Containers {
             }
             let reading = match entry.state().pid {
                 0 => {
-                    (probe, before) = (None, None);
+                    probe = None;
+                    before = None;
                     Reading::NotRunning
                 }
                 pid => {
@@ -103,8 +105,11 @@ impl Containers {
 
     /// `None` only if the daemon stops.
     async fn read(&self, entry: &Entry, pid: u32, probe: Option<Probe>) -> Option<(Probe, Measurement)> {
-        let (cgroups, id, node) = (self.cgroups_of(entry), entry.id.to_string(), self.inner.watched.node.clone());
-        let (memory, has_network) = (self.inner.memory, entry.record().network != NetworkMode::Host);
+        let cgroups = self.cgroups_of(entry);
+        let id = entry.id.to_string();
+        let node = self.inner.watched.node.clone();
+        let memory = self.inner.memory;
+        let has_network = entry.record().network != NetworkMode::Host;
         let work = move || {
             let mut probe = probe.unwrap_or_else(|| Probe::open(&cgroups, &id, pid, has_network));
             let measurement = probe.measure(&node, memory);

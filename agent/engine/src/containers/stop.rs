@@ -216,7 +216,8 @@ impl Containers {
             Err(error) if error.is_unsupported() && is_paused => Err(restart_needed(entry)),
             // It may have been paused before an upgrade, and could not be restarted otherwise.
             Err(error) if error.is_unsupported() => {
-                let (cgroups, name) = (self.cgroups_of(entry), entry.id.to_string());
+                let cgroups = self.cgroups_of(entry);
+                let name = entry.id.to_string();
                 blocking(move || cgroups.freeze(&name, false).map_err(failed)).await
             }
             Err(ShimError::Disconnected(_)) => {

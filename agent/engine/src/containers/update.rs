@@ -81,7 +81,8 @@ impl Containers {
             other => other != UNLIMITED_WITHOUT_OOM_KILLER,
         });
         if entry.state().pid != 0 {
-            let (cgroups, after) = (self.cgroups_of(&entry), config.clone());
+            let cgroups = self.cgroups_of(&entry);
+            let after = config.clone();
             blocking(move || apply(&changes(&cgroups, &before, &after)?).map_err(|error| refused(error.to_string())))
                 .await?;
         }
@@ -100,7 +101,8 @@ fn changes(
     before: &ContainerConfig,
     after: &ContainerConfig,
 ) -> Result<Vec<CgroupValue>, ContainerError> {
-    let (old, new) = (run::limits(cgroups, before)?, run::limits(cgroups, after)?);
+    let old = run::limits(cgroups, before)?;
+    let new = run::limits(cgroups, after)?;
     let controller = |value: &CgroupValue| {
         let file = value.path.rsplit('/').next().unwrap_or_default();
         file.split('.').next().unwrap_or_default().to_owned()

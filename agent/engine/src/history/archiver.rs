@@ -57,7 +57,8 @@ impl Archiver {
     /// The first failure. The logs of removed containers are released all the same, or they would fill the disk.
     pub fn round(&mut self, now: Timestamp, shortage: &dyn Fn() -> u64) -> io::Result<Pace> {
         let logs = self.logs.list();
-        let (mut failure, mut released) = (None, Vec::new());
+        let mut failure = None;
+        let mut released = Vec::new();
         let mut pace = self.evict(now, shortage()).unwrap_or_else(|error| {
             failure = Some(error);
             Pace::Quiet
@@ -68,7 +69,9 @@ impl Archiver {
                 Pace::Quiet
             });
             pace = pace.max(left);
-            released.extend((log.state == LogState::Removed && left != Pace::Behind).then_some(log.container));
+            if log.state == LogState::Removed && left != Pace::Behind {
+                released.push(log.container);
+            }
         }
         let synced = if released.is_empty() { Ok(()) } else { self.sync() };
         let live = logs.iter().map(|log| log.container).filter(|id| !released.contains(id)).collect::<BTreeSet<_>>();
@@ -91,7 +94,8 @@ impl Archiver {
         if !is_due || !self.history.keeps(&log.origin) || shortage() > 0 {
             return Ok(Pace::Quiet);
         }
-        let (history, logs) = (&self.history, &*self.logs);
+        let history = &self.history;
+        let logs = &*self.logs;
         let cursor =
             history.with_catalog(logs, |catalog| Ok(catalog.archived.get(&log.container).map(|part| part.cursor)))?;
         let Some(mut tail) = Tail::open(logs, log, cursor.unwrap_or_default())? else { return Ok(Pace::Quiet) };

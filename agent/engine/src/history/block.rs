@@ -53,7 +53,9 @@ pub struct Decoder {
 
 pub fn encode(container: ContainerId, origin: &Origin, lines: &Lines, cursor: Cursor) -> io::Result<Vec<u8>> {
     let number = |n: usize| u32::try_from(n).ok().filter(|_| n <= MAX_PART).ok_or_else(|| invalid("is too large"));
-    let (mut times, mut lengths, mut before) = (Vec::new(), Vec::new(), (0, 0));
+    let mut times = Vec::new();
+    let mut lengths = Vec::new();
+    let mut before = (0, 0);
     for entry in &lines.entries {
         times.put_u64_le(entry.at.wrapping_sub(before.0));
         lengths.put_u32_le(
@@ -91,7 +93,8 @@ impl Header {
         let [first, last, file, offset] = [(); 4].map(|()| bytes.get_u64_le());
         let index_bytes = (skipped as usize).checked_sub(HEADER - FRAME)?.checked_sub(origin_bytes)?;
         let sizes = [origin_bytes, index_bytes, text_bytes, plain_bytes, lines.saturating_mul(INDEXED)];
-        let (container, cursor) = (ContainerId(bytes.try_into().ok()?), Cursor { file, offset, last });
+        let container = ContainerId(bytes.try_into().ok()?);
+        let cursor = Cursor { file, offset, last };
         let header =
             Self { checksum, origin_bytes, index_bytes, text_bytes, plain_bytes, lines, first, container, cursor };
         (magic == MAGIC && format == FORMAT && sizes.iter().all(|size| *size <= MAX_PART)).then_some(header)
@@ -132,11 +135,13 @@ impl Decoder {
         let index = &block[header.head_size()..][..header.index_bytes];
         expand(&mut self.zstd, index, &mut self.index, header.lines * INDEXED)?;
         let (mut times, mut lengths) = self.index.split_at(header.lines * 8);
-        let (mut at, mut end) = (0u64, 0);
+        let mut at = 0u64;
+        let mut end = 0;
         while times.has_remaining() {
             let packed = lengths.get_u32_le();
             let length = (packed >> 2) as usize;
-            (at, end) = (at.wrapping_add(times.get_u64_le()), end + length);
+            at = at.wrapping_add(times.get_u64_le());
+            end = end + length;
             if length == 0 || end > self.lines.text.len() {
                 return Err(invalid("has a line outside of its text"));
             }

@@ -131,7 +131,8 @@ impl Catalog {
         service.is_open = written.is_ok();
         written?;
         segment.add(&header);
-        (segment.size, segment.is_dirty) = (segment.readable, true);
+        segment.size = segment.readable;
+        segment.is_dirty = true;
         self.archived.entry(header.container).or_default().add(segment.number, &header);
         Ok(())
     }
@@ -185,7 +186,8 @@ impl Segment {
 
     fn add(&mut self, header: &Header) {
         self.readable += header.size() as u64;
-        (self.first, self.last) = (self.first.min(header.first), self.last.max(header.cursor.last));
+        self.first = self.first.min(header.first);
+        self.last = self.last.max(header.cursor.last);
     }
 }
 

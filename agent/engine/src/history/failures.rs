@@ -25,7 +25,8 @@ pub fn last_lines(logs: Vec<PathBuf>) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
     for path in logs {
         // The other containers of a pod may continue to write, so this does not read to the end.
-        let (mut files, enough) = (Files::open(path, Some(LINES))?, lines.len() + LINES);
+        let mut files = Files::open(path, Some(LINES))?;
+        let enough = lines.len() + LINES;
         while lines.len() < enough {
             let read = files.next_lines()?;
             if read.is_empty() {
@@ -84,7 +85,8 @@ impl History {
         for path in self.failure_paths()? {
             let _lock = self.failure_files.lock();
             let mut failures = read(&path)?;
-            let (count, newest) = (failures.len(), failures.last().map(|last| (last.at, last.origin.keep_seconds)));
+            let count = failures.len();
+            let newest = failures.last().map(|last| (last.at, last.origin.keep_seconds));
             let (newest, keep) = newest.unwrap_or_default();
             failures.retain(|failure| now.since(failure.at) < self.keep(keep));
             if failures.len() < count || count == 0 {

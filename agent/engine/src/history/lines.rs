@@ -30,7 +30,9 @@ impl Lines {
     pub fn push(&mut self, at: u64, is_stderr: bool, bytes: &[u8]) {
         let is_open = !bytes.ends_with(b"\n");
         self.text.extend_from_slice(bytes);
-        self.text.extend(is_open.then_some(b'\n'));
+        if is_open {
+            self.text.push(b'\n');
+        }
         self.entries.push(Entry { at, end: self.text.len(), is_stderr, is_open });
     }
 
@@ -52,9 +54,13 @@ impl Lines {
 
     /// The indices of the lines in the query's time that match.
     pub fn select(&self, query: &HistoryQuery, pattern: Option<&Pattern>) -> Vec<usize> {
-        let (mut found, mut index, mut searches) = (Vec::new(), 0, 0);
+        let mut found = Vec::new();
+        let mut index = 0;
+        let mut searches = 0;
         while index < self.entries.len() {
-            if let Some(pattern) = pattern.filter(|_| searches < WHOLE_SEARCHES) {
+            if let Some(pattern) = pattern
+                && searches < WHOLE_SEARCHES
+            {
                 searches += 1;
                 let start = self.range(index).start;
                 let Some(offset) = pattern.candidate(&self.text[start..]) else { break };

@@ -69,7 +69,8 @@ impl History {
         if self.limits.keep.is_zero() {
             return Ok(());
         }
-        let (at, mut step) = (step_of(now.0 / 1000, LOAD_STEP_SECONDS), self.step.lock());
+        let at = step_of(now.0 / 1000, LOAD_STEP_SECONDS);
+        let mut step = self.step.lock();
         let ended = if step.at == at {
             Vec::new()
         } else {
@@ -94,7 +95,9 @@ impl History {
         let since = step_of(query.since.unwrap_or_default() / SECOND, LOAD_STEP_SECONDS);
         let until = step_of((query.until.unwrap_or(u64::MAX) / SECOND).min(now.0 / 1000), LOAD_STEP_SECONDS);
         // The current step may be stored while the files are read, and must count once.
-        let (mut history, mut points, mut taken) = (LoadHistory::default(), 0, None);
+        let mut history = LoadHistory::default();
+        let mut points = 0;
+        let mut taken = None;
         let mut take = |stored: Stored| {
             if stored.node_id != query.node_id || !(since..=until).contains(&stored.at) || points > MAX_LOAD_POINTS {
                 return;

@@ -39,7 +39,8 @@ struct Node {
 }
 
 fn origin(service: &str, task: u8) -> Origin {
-    let (service, stack) = (service.to_owned(), "shop".to_owned());
+    let service = service.to_owned();
+    let stack = "shop".to_owned();
     Origin { service_id: service.clone(), service, stack, task_id: task.to_string(), ..Origin::default() }
 }
 
@@ -57,7 +58,8 @@ fn times(batches: &[LogBatch]) -> Vec<u64> {
 
 impl Node {
     fn new(limits: Limits) -> Self {
-        let (dir, logs) = (tempfile::tempdir().unwrap(), Arc::new(Logs::default()));
+        let dir = tempfile::tempdir().unwrap();
+        let logs = Arc::new(Logs::default());
         let history = Arc::new(History::new(&dir.path().join("history"), limits));
         Self { archiver: Archiver::new(history.clone(), logs.clone()), dir, logs, history }
     }
@@ -70,11 +72,12 @@ impl Node {
 
     /// Lines whose text begins with their time, and has `filler` digits that do not compress well.
     fn write(&self, service: &str, task: u8, times: impl IntoIterator<Item = u64>, filler: usize) {
-        let (container, path) = (ContainerId([task; 32]), self.dir.path().join(format!("{task}/log")));
+        let container = ContainerId([task; 32]);
+        let path = self.dir.path().join(format!("{task}/log"));
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let mut text = String::new();
         for at in times {
-            let noise = hex::encode(Vec::from_iter((0..filler / 2).map(|_| rand::random::<u8>())));
+            let noise = hex::encode((0..filler / 2).map(|_| rand::random::<u8>()).collect::<Vec<_>>());
             let time = jiff::Timestamp::from_nanosecond(at.into()).unwrap();
             text += &format!("{{\"log\":\"line {at} {noise}\\n\",\"stream\":\"stdout\",\"time\":\"{time}\"}}\n");
         }
@@ -85,10 +88,11 @@ impl Node {
 
     fn remove(&self, task: u8) {
         let mut logs = self.logs.0.lock();
-        let (log, trash) =
-            (logs.get_mut(&ContainerId([task; 32])).unwrap(), self.dir.path().join(format!("trash{task}")));
+        let log = logs.get_mut(&ContainerId([task; 32])).unwrap();
+        let trash = self.dir.path().join(format!("trash{task}"));
         fs::rename(log.path.parent().unwrap(), &trash).unwrap();
-        (log.path, log.state) = (trash.join("log"), LogState::Removed);
+        log.path = trash.join("log");
+        log.state = LogState::Removed;
     }
 
     fn archive(&mut self) {
@@ -203,7 +207,8 @@ async fn a_follower_gets_each_line_once_also_of_a_task_that_came_and_went() {
 #[tokio::test]
 async fn more_overlapping_blocks_than_fit_in_memory_are_still_sorted() {
     let mut node = Node::new(Limits::default());
-    let (tasks, lines) = (80, 16);
+    let tasks = 80;
+    let lines = 16;
     for task in 0..tasks {
         let mut block = lines::Lines::default();
         (0..lines).for_each(|n| block.push(1 + n * tasks + task, false, &[b'x'; 16 << 10]));
@@ -212,7 +217,7 @@ async fn more_overlapping_blocks_than_fit_in_memory_are_still_sorted() {
         node.history.with_catalog(&*node.logs, |catalog| catalog.append(&origin("web", 0), &block, |_| false)).unwrap();
     }
     node.restart();
-    assert_eq!(node.times(all()).await, Vec::from_iter(1..=tasks * lines));
+    assert_eq!(node.times(all()).await, (1..=tasks * lines).collect::<Vec<_>>());
 }
 
 #[tokio::test]
@@ -312,7 +317,7 @@ fn load_is_kept_in_steps_for_a_week() {
     node.restart();
     let series = |step_seconds| {
         let found = node.history.load(&HistoryQuery { step_seconds, ..all() }, Timestamp(DAY)).unwrap();
-        Vec::from_iter(found.services.into_values().flatten())
+        found.services.into_values().flatten().collect::<Vec<_>>()
     };
     let load = |cpu, memory, peak_memory| StepLoad { cpu, memory, peak_memory };
     assert_eq!(series(0), [(0, load(100, 20, 30)), (300, load(100, 60, 60))]);
@@ -336,7 +341,7 @@ fn requests_are_summed_for_each_step_also_on_a_node_without_tasks() {
     node.restart();
     let series = |query: HistoryQuery| {
         let found = node.history.load(&query, Timestamp(DAY)).unwrap().requests.into_values().flatten();
-        Vec::from_iter(found.map(|(at, counts)| (at, counts.requests(), counts.failures())))
+        found.map(|(at, counts)| (at, counts.requests(), counts.failures())).into_iter().collect::<Vec<_>>()
     };
     assert_eq!(series(all()), [(0, 2, 1), (300, 1, 0)]);
     assert_eq!(series(HistoryQuery { step_seconds: 1200, ..all() }), [(0, 3, 1)]);

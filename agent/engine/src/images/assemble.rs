@@ -190,7 +190,8 @@ impl Images {
     /// [`ImageError::Archive`], [`ImageError::Storage`].
     pub async fn add_layer(&self, hold: &Hold, writer: LayerWriter) -> Result<ImageLayer, ImageError> {
         let layer = self.make_layer(&hold.0, writer).await?;
-        let (diff_id, media_type) = (layer.diff_id, OCI_LAYER.to_owned());
+        let diff_id = layer.diff_id;
+        let media_type = OCI_LAYER.to_owned();
         Ok(ImageLayer { diff_id, blob: diff_id, media_type, size: layer.size })
     }
 
@@ -225,8 +226,8 @@ impl Images {
         let names = names.iter().map(|name| super::new_tag(name)).collect::<Result<Vec<_>, _>>()?;
         let mut image = self.encode(hold, draft, format).await?;
         // An image that is built again keeps its manifest, which a registry may have.
-        if let Some(known) =
-            self.0.catalog.state().visible(image.record.id).filter(|_| *format == ImageFormat::default())
+        if let Some(known) = self.0.catalog.state().visible(image.record.id)
+            && *format == ImageFormat::default()
         {
             known.content().for_each(|digest| hold.0.hold(digest));
             // Again, because it may have been collected before it was held.
@@ -235,9 +236,13 @@ impl Images {
             }
         }
         let record = image.record.clone();
-        let (id, manifest, index, blobs, document) =
-            (record.id, record.manifest, record.index, record.blobs, record.document);
-        let (pending, now) = (PendingImage { id, manifest, index, blobs, document }, (self.0.clock)().0);
+        let id = record.id;
+        let manifest = record.manifest;
+        let index = record.index;
+        let blobs = record.blobs;
+        let document = record.document;
+        let pending = PendingImage { id, manifest, index, blobs, document };
+        let now = (self.0.clock)().0;
         self.install_derived(&hold.0, pending, names, Some(now), draft.ancestors.clone()).await?;
         Ok(id.to_string())
     }

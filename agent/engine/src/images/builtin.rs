@@ -69,7 +69,8 @@ impl Images {
         }
         let lease = Arc::new(self.0.pins.lease());
         let images = self.clone();
-        let (layer_lease, name) = (lease.clone(), WHOAMI.parse()?);
+        let layer_lease = lease.clone();
+        let name = WHOAMI.parse()?;
         let pending = blocking(move || images.write_builtin(&program, diff_id, &layer_lease)).await?;
         self.install(&lease, pending, vec![name]).await?;
         let Some((before, _)) = before else { return Ok(()) };
@@ -78,7 +79,9 @@ impl Images {
         blocking(move || {
             images.0.catalog.update(|state| {
                 let is_named = state.names_of(before).next().is_some();
-                if let Some(stored) = state.images.get(&before).filter(|_| !is_named) {
+                if let Some(stored) = state.images.get(&before)
+                    && !is_named
+                {
                     let record = ImageRecord { removed: true, ..stored.record.clone() };
                     state.images.insert(before, Arc::new(StoredImage::new(record)?));
                 }

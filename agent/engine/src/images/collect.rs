@@ -75,10 +75,12 @@ impl Images {
             let layers: BTreeSet<Digest> = inner.layers.layers()?.into_iter().collect();
             let is_old = |changed| now.duration_since(changed).is_ok_and(|age| age > PARTIAL_AGE);
             candidates.extend(inner.content.partials()?.into_iter().filter(|(_, t)| is_old(*t)).map(|(d, _)| d));
-            let (mut freed, mut detached) = (0, Vec::<Detached>::new());
+            let mut freed = 0;
+            let mut detached = Vec::<Detached>::new();
             inner.pins.while_locked(|is_held| {
                 let state = inner.catalog.state();
-                let (needed_blobs, needed_layers) = (state.blobs(), state.layers());
+                let needed_blobs = state.blobs();
+                let needed_layers = state.layers();
                 for digest in candidates.iter().filter(|digest| !needed_blobs.contains(digest) && !is_held(digest)) {
                     freed += inner.content.remove(digest)?;
                 }

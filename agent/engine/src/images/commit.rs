@@ -87,7 +87,8 @@ impl Images {
         let stored = found(&self.0.catalog.state())?;
         let layer = self.make_layer(&lease, layer).await?;
         let ancestors = [&[base], &stored.record.ancestors[..]].concat();
-        let (images, writing) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let writing = lease.clone();
         let pending = blocking(move || images.describe(&writing, &stored, &commit, layer)).await?;
         let stored = self
             .install_derived(&lease, pending, name.into_iter().collect(), Some((self.0.clock)().0), ancestors)
@@ -130,8 +131,9 @@ impl Images {
         let Document::Manifest(manifest) = Document::parse(&self.0.content.read(&base.record.manifest)?)? else {
             return Err(ImageError::Malformed(format!("{} is no manifest", base.record.manifest)));
         };
-        let (mut layers, mut blobs, mut diff_ids) =
-            (manifest.layers, base.record.blobs.clone(), base.document.layers.clone());
+        let mut layers = manifest.layers;
+        let mut blobs = base.record.blobs.clone();
+        let mut diff_ids = base.document.layers.clone();
         layers.iter_mut().for_each(|layer| layer.media_type = oci_type(&layer.media_type));
         let is_empty = layer.diff_id == Digest::of(&EMPTY_LAYER) && !diff_ids.is_empty();
         if !is_empty {

@@ -42,7 +42,9 @@ impl Images {
             Ok::<_, ImageError>((*layer, self.convert(*layer, *layer, Compression::Gzip, None, lease).await?))
         });
         let made = futures_util::future::try_join_all(compress).await?;
-        let (images, image, lease) = (self.clone(), image.clone(), lease.clone());
+        let images = self.clone();
+        let image = image.clone();
+        let lease = lease.clone();
         blocking(move || images.replace_layers(&image, &made, &lease)).await
     }
 
@@ -94,7 +96,8 @@ impl Images {
         lease: &Arc<Lease>,
     ) -> Result<Descriptor, ImageError> {
         let slot = self.0.unpack_slots.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let (images, lease) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let lease = lease.clone();
         blocking(move || {
             let _slot = slot;
             let content = &images.0.content;
@@ -126,7 +129,8 @@ impl Images {
 
     /// The layer's blob from another image that has it in this form.
     fn known_blob(&self, diff_id: &Digest, method: Compression, lease: &Lease) -> Option<Descriptor> {
-        let (state, content) = (self.0.catalog.state(), &self.0.content);
+        let state = self.0.catalog.state();
+        let content = &self.0.content;
         let mut layers = state.images.values().flat_map(|image| image.document.layers.iter().zip(&image.record.blobs));
         let has_form = |blob| content.layer_type(blob).is_ok_and(|found| found == layer_type(method));
         let (_, blob) = layers.find(|(layer, blob)| *layer == diff_id && has_form(*blob))?;

@@ -259,7 +259,8 @@ impl Partial {
     pub fn restart(&mut self) -> Result<(), ImageError> {
         let rewind = |file: &mut File| file.set_len(0).and_then(|()| io::Seek::rewind(file));
         rewind(&mut self.file).map_err(|e| ImageError::io("truncate", &self.path, e))?;
-        (self.hasher, self.written) = (Hasher::default(), 0);
+        self.hasher = Hasher::default();
+        self.written = 0;
         Ok(())
     }
 

@@ -65,8 +65,10 @@ impl Images {
         let (manifest_type, config_type) =
             if *has_docker_types { (DOCKER_MANIFEST, DOCKER_CONFIG) } else { (OCI_MANIFEST, OCI_CONFIG) };
         let annotations = annotations_at(annotations, AnnotationLevel::Manifest, Some(&draft.platform));
-        let (inner, hold, document, ancestors) =
-            (self.0.clone(), hold.clone(), draft.document(), draft.ancestors.clone());
+        let inner = self.0.clone();
+        let hold = hold.clone();
+        let document = draft.document();
+        let ancestors = draft.ancestors.clone();
         blocking(move || {
             let id = inner.content.put(document.as_bytes(), hold.lease())?;
             let blobs = layers.iter().map(|layer| layer.digest).collect();
@@ -75,7 +77,9 @@ impl Images {
                 Manifest { schema_version: 2, media_type: Some(manifest_type.to_owned()), config, layers, annotations };
             let manifest =
                 inner.content.put(&serde_json::to_vec(&manifest).expect("a manifest is JSON"), hold.lease())?;
-            let (size, used_at, removed) = (0, (inner.clock)().0, false);
+            let size = 0;
+            let used_at = (inner.clock)().0;
+            let removed = false;
             let record = ImageRecord {
                 id,
                 manifest,
@@ -110,7 +114,8 @@ pub fn index_of(
         if format.has_docker_types { (DOCKER_LIST, DOCKER_MANIFEST) } else { (OCI_INDEX, OCI_MANIFEST) };
     let mut entries = Vec::new();
     for image in images {
-        let (digest, platform) = (image.record.manifest, &image.document.platform);
+        let digest = image.record.manifest;
+        let platform = &image.document.platform;
         let size = content.size(&digest).ok_or_else(|| super::save::missing(image, &digest))?;
         let entry = json!({"mediaType": manifest_type, "digest": digest, "size": size, "platform": platform.to_json()});
         entries.push(annotated(

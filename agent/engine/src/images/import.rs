@@ -49,7 +49,8 @@ impl Images {
             return Err(ImageError::Invalid(format!("operating system is not supported: {}", platform.os)));
         }
         let lease = Arc::new(self.0.pins.lease());
-        let (images, reading) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let reading = lease.clone();
         let pending =
             with_reader(upload, move |reader| images.read_root(reader, &config, &platform, &import.message, &reading))
                 .await?;

@@ -49,7 +49,8 @@ impl Images {
         }
         let lock = self.0.unpacking.lock(diff_id).await;
         let slot = self.0.unpack_slots.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let (inner, lease) = (self.0.clone(), lease.clone());
+        let inner = self.0.clone();
+        let lease = lease.clone();
         blocking(move || {
             let file = inner.content.open_blob(&blob)?;
             let meta = inner.layers.unpack(diff_id, blob, Metered { inner: file, meter })?;
@@ -94,7 +95,9 @@ impl Images {
     ) -> Result<Arc<StoredImage>, ImageError> {
         ancestors.retain(|ancestor| *ancestor != pending.id);
         ancestors.truncate(MAX_ANCESTORS);
-        if let Some(known) = self.0.catalog.state().images.get(&pending.id).filter(|_| ancestors.is_empty()) {
+        if let Some(known) = self.0.catalog.state().images.get(&pending.id)
+            && ancestors.is_empty()
+        {
             ancestors.clone_from(&known.record.ancestors);
         }
         let document = ImageDocument::parse(pending.document.as_bytes())?;

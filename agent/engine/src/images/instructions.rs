@@ -14,7 +14,8 @@ use super::error::ImageError;
 /// # Errors
 /// [`ImageError::Invalid`] with the first line that is invalid, or that does more than change the configuration.
 pub fn apply_changes(config: &mut ImageConfig, lines: &[String]) -> Result<(), ImageError> {
-    let (expander, mut has_command) = (Expander::new('\\'), false);
+    let expander = Expander::new('\\');
+    let mut has_command = false;
     // Some clients send all instructions in one text.
     for line in lines.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()) {
         let invalid = |why: String| ImageError::Invalid(format!("cannot apply change {line:?}: {why}"));

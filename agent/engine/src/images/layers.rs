@@ -156,7 +156,8 @@ impl LayerStore {
     pub fn detach(&self, diff_id: &Digest) -> Result<Detached, ImageError> {
         let size = self.meta(diff_id).map_or(0, |meta| meta.size);
         let work = work_directory(&self.tmp)?;
-        let (from, to) = (self.layers.join(diff_id.hex()), work.path().join("layer"));
+        let from = self.layers.join(diff_id.hex());
+        let to = work.path().join("layer");
         match fs::rename(&from, &to) {
             Ok(()) => {}
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}

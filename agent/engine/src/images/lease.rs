@@ -103,7 +103,8 @@ mod tests {
     fn a_digest_is_pinned_until_its_last_lease_is_dropped() {
         let pins = Arc::<Pins>::default();
         let digest = Digest::of(b"a");
-        let (first, second) = (pins.lease(), pins.lease());
+        let first = pins.lease();
+        let second = pins.lease();
         first.hold(digest);
         first.hold(digest);
         second.hold(digest);

@@ -56,7 +56,8 @@ impl Images {
         steps: &mut HashMap<String, Step>,
         lease: &Lease,
     ) -> Result<PendingImage, ImageError> {
-        let (mut chain, mut id) = (Vec::new(), top.to_owned());
+        let mut chain = Vec::new();
+        let mut id = top.to_owned();
         while !id.is_empty() {
             if chain.len() == MAX_DEPTH {
                 return Err(malformed(format_args!("{top:?} has more than {MAX_DEPTH} parents")));
@@ -82,7 +83,8 @@ impl Images {
     }
 
     fn legacy_step(&self, files: &mut Files, id: &str, lease: &Lease) -> Result<Step, ImageError> {
-        let (old, path) = (Value::Object(self.legacy_json(files, id)?), format!("{id}/layer.tar"));
+        let old = Value::Object(self.legacy_json(files, id)?);
+        let path = format!("{id}/layer.tar");
         let (digest, size) =
             self.store(files, &path, lease)?.ok_or_else(|| malformed(format_args!("{path:?} is missing")))?;
         let words = old["container_config"]["Cmd"].as_array().into_iter().flatten().filter_map(Value::as_str);

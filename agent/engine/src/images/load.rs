@@ -80,7 +80,8 @@ impl Images {
     pub async fn load_for(&self, upload: Upload, platform: Option<&str>) -> Result<Vec<String>, ImageError> {
         let platform = platform.filter(|p| !p.is_empty()).map(str::parse::<Platform>).transpose()?;
         let lease = Arc::new(self.0.pins.lease());
-        let (images, reading) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let reading = lease.clone();
         let found = with_reader(upload, move |reader| {
             let mut files = images.read_archive(reader, &reading)?;
             let found = images.find_images(&mut files, platform.as_ref().unwrap_or(&Platform::host()), &reading)?;
@@ -116,7 +117,8 @@ impl Images {
         let content = LimitedReader::new(Decompressed::new(upload).map_err(fail)?, limits.bytes);
         let mut archive = TarStream::new(content);
         let mut files = Files::default();
-        let (mut entries, mut small) = (0, 0);
+        let mut entries = 0;
+        let mut small = 0;
         while let Some(entry) = archive.next_entry().map_err(fail)? {
             entries += 1;
             if entries > limits.entries {
@@ -187,7 +189,8 @@ impl Images {
     fn manifests(&self, files: &Files) -> Manifests {
         let read = |path: &str| self.read_file(files, path).ok().flatten();
         let index = read("index.json").and_then(|text| serde_json::from_slice::<Index>(&text).ok());
-        let (mut found, mut level) = (Manifests::new(), index.map(|index| index.manifests).unwrap_or_default());
+        let mut found = Manifests::new();
+        let mut level = index.map(|index| index.manifests).unwrap_or_default();
         for _ in 0..MAX_NESTING {
             for descriptor in std::mem::take(&mut level) {
                 match read(&layout_path(&descriptor.digest)).map(|text| Document::parse(&text)) {
@@ -256,7 +259,8 @@ impl Images {
             // A tag alone does not name a repository.
             .filter(|name| name.contains(['/', ':']) || tagged(name).is_err());
         let names = name.map(|name| tagged(name)).transpose()?.into_iter().collect();
-        let (mut digest, mut index) = (image.digest, None);
+        let mut digest = image.digest;
+        let mut index = None;
         for _ in 0..MAX_NESTING {
             let text = self.document(files, digest, lease)?;
             let manifest = match Document::parse(text.as_bytes())? {
@@ -317,7 +321,8 @@ impl Images {
         match files.follow(path)? {
             Some((_, ArchiveFile::Blob(digest, size))) => Ok(Some((*digest, *size))),
             Some((path, ArchiveFile::Small(bytes))) => {
-                let (digest, size) = (self.0.content.put(bytes, lease)?, bytes.len() as u64);
+                let digest = self.0.content.put(bytes, lease)?;
+                let size = bytes.len() as u64;
                 let path = path.to_owned();
                 files.0.insert(path, ArchiveFile::Blob(digest, size));
                 Ok(Some((digest, size)))

@@ -223,7 +223,8 @@ impl Images {
     /// [`ImageError::NotFound`], [`ImageError::InvalidReference`], [`ImageError::Invalid`] for a name with a digest.
     pub async fn tag(&self, source: &str, name: &str) -> Result<(), ImageError> {
         let reference = new_tag(name)?;
-        let (inner, source) = (self.0.clone(), source.to_owned());
+        let inner = self.0.clone();
+        let source = source.to_owned();
         let now = (self.0.clock)().0;
         blocking(move || {
             inner.catalog.update(|state| {

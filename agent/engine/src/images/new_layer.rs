@@ -22,7 +22,8 @@ impl Images {
     /// # Cancel safety
     /// When the future is dropped, the next write of `writer` fails.
     pub(super) async fn make_layer(&self, lease: &Arc<Lease>, writer: LayerWriter) -> Result<NewLayer, ImageError> {
-        let (images, held) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let held = lease.clone();
         let is_abandoned = Arc::new(AtomicBool::new(false));
         let _abandon = Abandon(is_abandoned.clone());
         let (layer, unpacked) = blocking(move || {
@@ -102,7 +103,8 @@ impl Read for Pieces {
         while self.read == self.current.len() {
             // The writer is done, or has failed.
             let Ok(next) = self.pieces.recv() else { return Ok(0) };
-            (self.current, self.read) = (next, 0);
+            self.current = next;
+            self.read = 0;
         }
         let rest = &self.current[self.read..];
         let length = rest.len().min(buffer.len());
@@ -120,8 +122,8 @@ mod tests {
     #[tokio::test]
     async fn a_layer_that_nobody_waits_for_is_not_written_to_its_end() {
         let world = world().await;
-        let ((began, has_begun), (ended, has_ended)) =
-            (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
+        let (began, has_begun) = tokio::sync::oneshot::channel();
+        let (ended, has_ended) = tokio::sync::oneshot::channel();
         let endless: LayerWriter = Box::new(move |out| {
             began.send(()).unwrap();
             ended.send(io::copy(&mut io::repeat(0), out).unwrap_err().to_string()).unwrap();

@@ -196,11 +196,14 @@ impl Images {
             }
         };
         // Nodes may have different parts of an image for several platforms.
-        let (has, wanted) = (ImageDocument::parse(&config)?.platform, Platform::host());
+        let has = ImageDocument::parse(&config)?.platform;
+        let wanted = Platform::host();
         if index.is_some() && !has.runs_on(&wanted) {
             return Err(ImageError::NoManifest(format!("other nodes have {reference} for {has}, not for {wanted}")));
         }
-        let (inner, held, documents) = (self.0.clone(), lease.clone(), [found.manifest, config.clone()]);
+        let inner = self.0.clone();
+        let held = lease.clone();
+        let documents = [found.manifest, config.clone()];
         blocking(move || documents.iter().try_for_each(|bytes| inner.content.put(bytes, &held).map(drop))).await?;
         self.peer_layers(&source, &manifest, &config, &lease).await?;
         let document = String::from_utf8(config)
@@ -224,7 +227,8 @@ impl Images {
         };
         match Document::parse(&bytes)? {
             Document::Index(index) if index.manifests.iter().any(|entry| entry.digest == manifest) => {
-                let (inner, held) = (self.0.clone(), lease.clone());
+                let inner = self.0.clone();
+                let held = lease.clone();
                 blocking(move || inner.content.put(&bytes, &held)).await
             }
             Document::Index(_) | Document::Manifest(_) => {
@@ -269,7 +273,8 @@ impl Images {
         }
         let mut failures = 0;
         loop {
-            let (inner, digest) = (self.0.clone(), blob.digest);
+            let inner = self.0.clone();
+            let digest = blob.digest;
             let mut partial = blocking(move || inner.content.resume(digest)).await?;
             if partial.len() > blob.size {
                 partial.restart()?;

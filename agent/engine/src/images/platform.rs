@@ -111,7 +111,8 @@ impl FromStr for Platform {
             let kind = if at == 0 { "OS component" } else { "component" };
             return Err(invalid(format!("{:?} is an invalid {kind} of {text:?}", parts[at])));
         }
-        let (host, word) = (Self::host(), text.to_ascii_lowercase());
+        let host = Self::host();
+        let word = text.to_ascii_lowercase();
         let (os, architecture, variant) = match parts.as_slice() {
             [_] if SYSTEMS.contains(&word.as_str()) => return Ok(Self { os: word, ..host }),
             [architecture] if ARCHITECTURES.contains(&normal(&word, "").0.as_str()) => ("linux", *architecture, ""),

@@ -37,7 +37,9 @@ impl Images {
         force: bool,
         usage: &[ImageUse],
     ) -> Result<(Vec<String>, Vec<String>), ImageError> {
-        let (images, reference, usage) = (self.clone(), reference.to_owned(), usage.to_vec());
+        let images = self.clone();
+        let reference = reference.to_owned();
+        let usage = usage.to_vec();
         let removal = blocking(move || {
             let inner = &images.0;
             // Under the lock of the pins, so that no new user appears between the check and the removal.

@@ -40,7 +40,8 @@ impl Images {
     /// # Errors
     /// [`ImageError::Storage`].
     pub async fn mark_used(&self, references: Vec<String>, stack: Option<String>) -> Result<(), ImageError> {
-        let (inner, now) = (self.0.clone(), (self.0.clock)());
+        let inner = self.0.clone();
+        let now = (self.0.clock)();
         let state = inner.catalog.state();
         if references.iter().all(|reference| marked(&state, reference, stack.as_deref(), now).is_none()) {
             return Ok(());
@@ -79,18 +80,21 @@ impl Images {
     /// # Errors
     /// [`ImageError::Storage`].
     pub async fn retire(&self, peers: &dyn ImagePeers) -> Result<(Vec<Digest>, BTreeSet<Digest>), ImageError> {
-        let (asked, asked_at) = (self.0.catalog.state(), (self.0.clock)());
+        let asked = self.0.catalog.state();
+        let asked_at = (self.0.clock)();
         let inner = self.0.clone();
-        let candidates = Vec::from_iter(asked.images.values().filter(|s| is_of_stacks(&asked, &s.record, asked_at)));
+        let candidates: Vec<_> =
+            asked.images.values().filter(|s| is_of_stacks(&asked, &s.record, asked_at)).into_iter().collect();
         let candidates = inner.pins.while_locked(|is_held| {
-            Vec::from_iter(candidates.iter().map(|stored| stored.record.id).filter(|id| !is_held(id)))
+            candidates.iter().map(|stored| stored.record.id).filter(|id| !is_held(id)).collect::<Vec<_>>()
         });
         let named = if candidates.is_empty() { None } else { named_keys(&asked, peers).await };
         let Some(named) = named else { return Ok(Default::default()) };
         let retired = blocking(move || {
             inner.pins.while_locked(|is_held| {
                 inner.catalog.update(|state| {
-                    let (mut ids, mut layers) = (candidates, BTreeSet::new());
+                    let mut ids = candidates;
+                    let mut layers = BTreeSet::new();
                     ids.retain(|id| {
                         let record = state.images.get(id).map(|stored| &stored.record);
                         !is_held(id) && record.is_some_and(|record| is_left_behind(state, record, &named, asked_at))
@@ -128,7 +132,7 @@ fn marked(state: &State, reference: &str, stack: Option<&str>, now: Timestamp) -
 async fn named_keys(state: &State, peers: &dyn ImagePeers) -> Option<BTreeSet<String>> {
     let of_images = state.images.values().flat_map(|stored| keys(state, &stored.record));
     let of_stacks = state.images.values().flat_map(|stored| repositories(state, &stored.record));
-    let all = Vec::from_iter(BTreeSet::from_iter(of_images.chain(of_stacks)));
+    let all: Vec<_> = of_images.chain(of_stacks).collect::<BTreeSet<_>>().into_iter().collect();
     let mut named = BTreeSet::new();
     for part in all.chunks(KEYS_PER_REQUEST) {
         named.extend(peers.needed(part).await?);
@@ -211,7 +215,10 @@ mod tests {
         world.images.load(upload(sample.docker_archive(&[tag]))).await.unwrap();
         world
             .images
-            .mark_used(Vec::from_iter(is_used.then(|| format!("{tag}@{}", sample.id()))), Some("shop".into()))
+            .mark_used(
+                is_used.then(|| format!("{tag}@{}", sample.id())).into_iter().collect::<Vec<_>>(),
+                Some("shop".into()),
+            )
             .await
             .unwrap();
         sample.id()
@@ -224,7 +231,8 @@ mod tests {
     #[tokio::test]
     async fn only_releases_that_their_stack_has_left_behind_are_removed() {
         let world = world().await;
-        let (old, kept) = (release(&world, "app:1", true).await, release(&world, "app:2", true).await);
+        let old = release(&world, "app:1", true).await;
+        let kept = release(&world, "app:2", true).await;
         for (tag, is_used) in [("app:own", false), ("app:3", true), ("app:4", true), ("removed:1", true)] {
             release(&world, tag, is_used).await;
         }
@@ -240,7 +248,7 @@ mod tests {
         assert!(world.images.retire(&Managers(None)).await.unwrap().0.is_empty());
         assert_eq!(world.images.retire(&managers).await.unwrap().0, [old.parse().unwrap()]);
         let left = ["app:2", "app:3", "app:4", "app:golden", "app:other", "app:own", "removed:1"];
-        assert_eq!(Vec::from_iter(tags(&world)), left);
+        assert_eq!(tags(&world).into_iter().collect::<Vec<_>>(), left);
     }
 
     #[tokio::test]
@@ -252,7 +260,7 @@ mod tests {
         for (named, expected) in [(None, &["app:1", "app:2"][..]), (Some(vec![kept]), &["app:1"])] {
             let _needed = world.images.hold_needed(&Managers(named)).await;
             world.images.collect(CollectPolicy::Unused).await.unwrap();
-            assert_eq!(Vec::from_iter(tags(&world)), expected);
+            assert_eq!(tags(&world).into_iter().collect::<Vec<_>>(), expected);
         }
     }
 }

@@ -67,7 +67,8 @@ impl Images {
     /// (`OS/ARCH[/VARIANT]`), [`ImageError::Storage`] if a layer is missing in the content store.
     pub async fn save(&self, names: &[String], platform: Option<&str>) -> Result<(Vec<String>, Download), ImageError> {
         let platform = platform.filter(|p| !p.is_empty()).map(str::parse::<Platform>).transpose()?;
-        let (images, names) = (self.clone(), names.to_vec());
+        let images = self.clone();
+        let names = names.to_vec();
         let (ids, plan, lease) = blocking(move || {
             let selected = select(&images.0.catalog.state(), &names)?;
             let lease = images.0.pins.lease();
@@ -105,7 +106,9 @@ impl Images {
         for (hold, draft) in &drafts {
             encoded.push(self.encode(hold, draft, format).await?);
         }
-        let (content, format, lease) = (self.0.content.clone(), format.clone(), self.0.pins.lease());
+        let content = self.0.content.clone();
+        let format = format.clone();
+        let lease = self.0.pins.lease();
         let (plan, lease) = blocking(move || {
             let own_tags = if encoded.len() == 1 { tags.clone() } else { Vec::new() };
             let selected: Vec<_> =
@@ -138,7 +141,8 @@ fn layout_entries(
     tags: &[Reference],
 ) -> Vec<serde_json::Value> {
     let entry = |tag: Option<&Reference>| {
-        let (mut entry, mut annotations) = (descriptor.clone(), annotations.clone());
+        let mut entry = descriptor.clone();
+        let mut annotations = annotations.clone();
         if let Some(tag) = tag {
             annotations.insert("io.containerd.image.name".into(), tag.to_string());
             annotations.insert("org.opencontainers.image.ref.name".into(), tag.tag().unwrap_or_default().into());
@@ -199,7 +203,8 @@ fn select(state: &State, names: &[String]) -> Result<Vec<Selected>, ImageError> 
 
 fn plan(content: &ContentStore, images: &[Selected], format: &ImageFormat) -> Result<Plan, ImageError> {
     let mut plan = Plan::default();
-    let (mut listed, mut index) = (Vec::new(), Vec::new());
+    let mut listed = Vec::new();
+    let mut index = Vec::new();
     let mut repositories: BTreeMap<String, BTreeMap<&str, String>> = BTreeMap::new();
     for Selected { image, tags } in images {
         let record = &image.record;

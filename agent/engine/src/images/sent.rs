@@ -117,7 +117,8 @@ impl Images {
     /// # Errors
     /// As [`Self::sent`], and [`ImageError::Storage`].
     pub async fn sent_listing(&self, reference: &str) -> Result<Listing, ImageError> {
-        let (image, context) = (self.sent(reference)?, format!("read the list of files in {reference}"));
+        let image = self.sent(reference)?;
+        let context = format!("read the list of files in {reference}");
         let failed = |error: io::Error| ImageError::Storage { context, source: error.into() };
         blocking(move || image.open().map(|layer| layer.listing).map_err(failed)).await
     }
@@ -136,10 +137,13 @@ impl Images {
     ) -> Result<String, ImageError> {
         let base = base.map(|base| self.sent(base)).transpose()?;
         let hold = self.new_hold();
-        let (lease, images, image) = (hold.lease().clone(), self.clone(), base.clone());
+        let lease = hold.lease().clone();
+        let images = self.clone();
+        let image = base.clone();
         let earlier = blocking(move || image.map(|image| images.draft_of(&hold, &image.0)).transpose()).await?;
         let mut layers = earlier.map(|draft| draft.layers).unwrap_or_default();
-        let (stored, shared) = (layers.iter().map(|layer| layer.size).sum(), Arc::new(AtomicUsize::new(0)));
+        let stored = layers.iter().map(|layer| layer.size).sum();
+        let shared = Arc::new(AtomicUsize::new(0));
         let layer = feed(upload, |reader| {
             let shared = Arc::clone(&shared);
             let write = move |out: &mut dyn Write| {
@@ -153,12 +157,15 @@ impl Images {
         let layer = layer.await?;
         layers.truncate(shared.load(Ordering::SeqCst));
         let format = if layers.is_empty() { "" } else { FORMAT_2 };
-        let (diff_id, size) = (layer.diff_id, layer.size);
+        let diff_id = layer.diff_id;
+        let size = layer.size;
         layers.push(ImageLayer { diff_id, blob: diff_id, media_type: OCI_LAYER.to_owned(), size });
         let mut draft = Draft { created: (self.0.clock)(), layers, ..Draft::scratch(Platform::host()) };
         draft.config.labels.insert(LABEL.to_owned(), format!("{format}{repository}"));
         (0..draft.layers.len()).for_each(|_| draft.record("skep apply", true));
-        let (images, held, document) = (self.clone(), lease.clone(), draft.document());
+        let images = self.clone();
+        let held = lease.clone();
+        let document = draft.document();
         let pending = blocking(move || {
             let describe =
                 |layer: &ImageLayer| (layer.blob, Descriptor::new(&layer.media_type, layer.blob, layer.size));
@@ -206,9 +213,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_adds_a_layer_with_its_own_content_until_the_layers_are_merged() {
-        let (world, shop) = (world().await, repository("shop"));
-        let all = Vec::from_iter((100..130).map(|number| number.to_string()));
-        let all = Vec::from_iter(all.iter().map(String::as_str));
+        let world = world().await;
+        let shop = repository("shop");
+        let all: Vec<_> = (100..130).map(|number| number.to_string()).collect();
+        let all: Vec<_> = all.iter().map(String::as_str).collect();
         let first = upload(body(&all[..20], &all[..20].concat()));
         let mut image = world.images.receive_sent(&shop, None, first).await.unwrap();
         let mut shapes = Vec::new();
@@ -225,7 +233,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_has_only_new_content_and_its_image_serves_only_its_stack() {
-        let (world, shop) = (world().await, repository("shop"));
+        let world = world().await;
+        let shop = repository("shop");
         let images = &world.images;
         let first = images.receive_sent(&shop, None, upload(body(&["a", "b"], "ab"))).await.unwrap();
         let second = images.receive_sent(&shop, Some(&first), upload(body(&["b", "c"], "c"))).await.unwrap();

@@ -178,7 +178,8 @@ async fn an_import_creates_an_image_of_one_layer_with_the_changes_applied() {
 #[tokio::test]
 async fn an_image_that_lost_its_only_tag_is_dangling() {
     let world = world().await;
-    let (first, second) = (sample(), Sample::new("other", &[&[("x", "y")]]));
+    let first = sample();
+    let second = Sample::new("other", &[&[("x", "y")]]);
     load(&world, &first, &["app:1"]).await;
     load(&world, &second, &["app:2"]).await;
     world.images.tag("app:2", "app:1").await.unwrap();
@@ -213,7 +214,8 @@ async fn an_image_in_use_is_refused_in_dockers_words() {
     let sample = sample();
     load(&world, &sample, &["app:1"]).await;
     let id = sample.id();
-    let (short, container) = (&id[7..19], "c0ffeec0ffee");
+    let short = &id[7..19];
+    let container = "c0ffeec0ffee";
     let refuse = async |reference: &str, force, running| {
         world.images.remove(reference, force, &used_by(&sample, running)).await.unwrap_err().to_string()
     };
@@ -273,7 +275,8 @@ async fn an_image_removed_by_force_is_kept_until_its_container_is_removed() {
 #[tokio::test]
 async fn only_images_of_registries_unused_for_the_given_time_are_collected() {
     let world = world().await;
-    let (old, fresh) = (sample(), Sample::new("fresh", &[&[("x", "y")]]));
+    let old = sample();
+    let fresh = Sample::new("fresh", &[&[("x", "y")]]);
     let built = Sample::new("built", &[&[("b", "c")]]);
     for (image, name) in [(&old, "old"), (&fresh, "fresh"), (&built, "built")] {
         load(&world, image, &[&format!("{name}:1")]).await;

@@ -40,7 +40,8 @@ impl Fluentd {
         if !matches!(address, Address::Tcp(_) | Address::Tls(_) | Address::Unix(_)) {
             return Err(OptionError::FluentdProtocol { text });
         }
-        let (first, second) = (options.flag("fluentd-async")?, options.flag("fluentd-async-connect")?);
+        let first = options.flag("fluentd-async")?;
+        let second = options.flag("fluentd-async-connect")?;
         if first.is_some() && second.is_some() {
             return Err(OptionError::FluentdAsyncTwice);
         }
@@ -48,7 +49,8 @@ impl Fluentd {
         options.size("fluentd-buffer-limit")?;
         options.duration("fluentd-async-reconnect-interval")?;
         let wait = options.duration("fluentd-retry-wait")?.unwrap_or(Retry::default().wait);
-        let (write, read) = (options.duration("fluentd-write-timeout")?, options.duration("fluentd-read-timeout")?);
+        let write = options.duration("fluentd-write-timeout")?;
+        let read = options.duration("fluentd-read-timeout")?;
         let patience = write.unwrap_or_default().saturating_add(read.unwrap_or_default());
         Ok(Self {
             address,

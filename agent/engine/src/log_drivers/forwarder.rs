@@ -171,7 +171,8 @@ impl Forwarder {
     where
         for<'a> Phase: From<&'a P>,
     {
-        let (log, from) = (self.log.clone(), self.sent);
+        let log = self.log.clone();
+        let from = self.sent;
         let (mut files, lost) = on_disk(move || Files::resume(log, from)).await?;
         let mut resumed = Some((files.position(), lost));
         let mut connection: Option<Connection> = None;
@@ -217,7 +218,8 @@ impl Forwarder {
                     let opened = Connection::open(&self.address, &self.tls).await?;
                     if let Some((start, lost)) = resumed.take() {
                         self.report_lost(lost, "they were deleted before the log's receiver was back");
-                        (self.sent, unconfirmed.confirmed) = (start, start);
+                        self.sent = start;
+                        unconfirmed.confirmed = start;
                     }
                     connection.insert(opened)
                 }
@@ -237,7 +239,8 @@ impl Forwarder {
 
     /// Saves the position and reads on.
     async fn next_lines(&mut self, mut files: Files) -> io::Result<(Files, Vec<LogLine>)> {
-        let (position_file, sent) = (self.position_file.clone(), self.sent);
+        let position_file = self.position_file.clone();
+        let sent = self.sent;
         let is_saved = std::mem::replace(&mut self.saved, sent) == sent;
         on_disk(move || {
             if !is_saved {
@@ -251,7 +254,8 @@ impl Forwarder {
 
     /// The number of lines that were not sent, and the end of the log.
     async fn waiting(&self) -> io::Result<(u64, Position)> {
-        let (log, from) = (self.log.clone(), self.sent);
+        let log = self.log.clone();
+        let from = self.sent;
         on_disk(move || {
             let (mut files, _) = Files::resume(log, from)?;
             while !files.next_lines()?.is_empty() {}

@@ -47,7 +47,8 @@ impl Gelf {
             Address::Tcp(_) => false,
             _ => return Err(OptionError::GelfProtocol),
         };
-        let (kind, level) = (options.text("gelf-compression-type"), options.number::<i32>("gelf-compression-level")?);
+        let kind = options.text("gelf-compression-type");
+        let level = options.number::<i32>("gelf-compression-level")?;
         if !is_udp && (kind.is_some() || level.is_some()) {
             return Err(OptionError::GelfCompressionOnTcp);
         }
@@ -65,7 +66,8 @@ impl Gelf {
                 .filter(|level| *level <= 9)
                 .ok_or_else(|| options.invalid("gelf-compression-level", &level.to_string()))?,
         };
-        let (max, delay) = (options.number("gelf-tcp-max-reconnect")?, options.number("gelf-tcp-reconnect-delay")?);
+        let max = options.number("gelf-tcp-max-reconnect")?;
+        let delay = options.number("gelf-tcp-reconnect-delay")?;
         if is_udp && (max.is_some() || delay.is_some()) {
             return Err(OptionError::GelfReconnectOnUdp);
         }

@@ -80,7 +80,8 @@ mod tests {
         let selected = selected.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
         let formatter = Formatter::new(&Subject::fixture(), "tag", &selected);
         let entry = Entry { text: "hello", is_error: true, at_nanos: 1_500_000_000, part: None };
-        let (short, full) = ("a".repeat(12), "a".repeat(64));
+        let short = "a".repeat(12);
+        let full = "a".repeat(64);
         let want = format!(
             "CONTAINER_ID={short}\nCONTAINER_ID_FULL={full}\nCONTAINER_NAME=web\nCONTAINER_TAG=tag\n\
              IMAGE_NAME=nginx:1\nSYSLOG_IDENTIFIER=tag\nX\n\x09\0\0\0\0\0\0\0two\nlines\nCOM_EXAMPLE_A=1\nPRIORITY=3\n\

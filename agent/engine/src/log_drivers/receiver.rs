@@ -124,7 +124,8 @@ impl Receiver {
     /// # Errors
     /// An invalid tag or selection of attributes.
     pub fn encoder(&self, subject: &Subject, driver: &Driver, host: &str) -> Result<Encoder, String> {
-        let (tag, selected) = (subject.tag(driver)?, subject.selected(driver)?);
+        let tag = subject.tag(driver)?;
+        let selected = subject.selected(driver)?;
         let format = match self {
             Self::Syslog(syslog) => Format::Syslog(syslog::Formatter::new(syslog, host, &tag)),
             Self::Journald => Format::Journald(journald::Formatter::new(subject, &tag, &selected)),

@@ -127,7 +127,8 @@ impl Files {
         if std::mem::take(&mut self.at_file_start)
             && let Some(file) = self.unread.front()
         {
-            (self.position.file, self.position.offset) = (file.first_time()?.unwrap_or_default(), 0);
+            self.position.file = file.first_time()?.unwrap_or_default();
+            self.position.offset = 0;
         }
         self.position.offset += whole.len() as u64;
         self.position.line += whole.iter().filter(|b| **b == b'\n').count() as u64;

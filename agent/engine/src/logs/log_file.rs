@@ -119,7 +119,9 @@ impl LogFile {
 
     /// The offset after the first `limit` lines, and the number of lines up to there. Rewinds the file.
     fn line_offsets(&mut self, limit: usize) -> io::Result<(u64, usize)> {
-        let (mut chunk, mut offset, mut lines) = (vec![0; CHUNK], 0, 0);
+        let mut chunk = vec![0; CHUNK];
+        let mut offset = 0;
+        let mut lines = 0;
         self.content = Content::new(&self.file, self.is_compressed());
         while lines < limit {
             let len = self.read(&mut chunk)?;

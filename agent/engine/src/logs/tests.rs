@@ -32,7 +32,8 @@ fn number(line: &LogLine) -> u32 {
 #[tokio::test]
 async fn a_tail_leaves_out_what_is_written_while_it_is_read() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, count) = (folder.path().join("log"), u32::try_from(2 * LINES).unwrap());
+    let path = folder.path().join("log");
+    let count = u32::try_from(2 * LINES).unwrap();
     write(&path, 0..count);
     let query = LogQuery { tail: Some(2 * LINES), ..query() };
     let mut lines = read(path.clone(), query, std::future::ready(Ok(())));

@@ -82,7 +82,8 @@ pub fn capabilities(spec: &ContainerSpec, privileged: bool) -> Result<Vec<String
             })
             .collect()
     };
-    let (add, drop) = (names(&spec.cap_add)?, names(&spec.cap_drop)?);
+    let add = names(&spec.cap_add)?;
+    let drop = names(&spec.cap_drop)?;
     let all = |list: &[String]| list.iter().any(|n| n == "ALL" || n == "CAP_ALL");
     let has = |list: &[String], name: &str| list.iter().any(|n| n == name);
     let kept = |name: &str| match (all(&add), all(&drop)) {

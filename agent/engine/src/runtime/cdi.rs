@@ -214,10 +214,12 @@ impl Injected {
                 Some("none") => "m",
                 Some(access) => access,
             };
-            let (path, access) = (path.clone(), access.to_owned());
+            let path = path.clone();
+            let access = access.to_owned();
             let found = match (kind.as_deref(), major.filter(|major| *major != 0)) {
                 (Some(kind @ ("b" | "c" | "u")), Some(major)) => {
-                    let (kind, minor) = (if kind == "b" { 'b' } else { 'c' }, minor.unwrap_or(0));
+                    let kind = if kind == "b" { 'b' } else { 'c' };
+                    let minor = minor.unwrap_or(0);
                     vec![Device { path, kind, major, minor, mode: 0o666, uid: 0, gid: 0, access }]
                 }
                 (None | Some("" | "b" | "c" | "u"), _) => {

@@ -203,7 +203,8 @@ impl Cgroups {
 
     /// Pids of the container's processes, also of those in cgroups that it has created; empty if it has no cgroup.
     pub fn pids(&self, name: &str) -> Vec<u32> {
-        let (mut dirs, mut pids) = (Vec::from_iter(self.dir("devices", name)), Vec::new());
+        let mut dirs: Vec<_> = self.dir("devices", name).into_iter().collect();
+        let mut pids = Vec::new();
         while let Some(dir) = dirs.pop() {
             let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
             pids.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()));

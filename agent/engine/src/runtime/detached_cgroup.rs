@@ -17,7 +17,8 @@ const NAME: &str = "keepers";
 /// # Errors
 /// When the directory cannot be created.
 pub fn create(parent: &str) -> io::Result<Option<PathBuf>> {
-    let (cgroups, mounts) = (fs::read_to_string("/proc/self/cgroup")?, fs::read_to_string("/proc/self/mounts")?);
+    let cgroups = fs::read_to_string("/proc/self/cgroup")?;
+    let mounts = fs::read_to_string("/proc/self/mounts")?;
     let Some(dir) = find(&cgroups, &mounts, parent) else { return Ok(None) };
     fs::create_dir_all(&dir)?;
     if let Some(parent) = Path::new(parent).file_name() {
@@ -50,7 +51,9 @@ fn find(cgroups: &str, mounts: &str, parent: &str) -> Option<PathBuf> {
     let mounted = |kind: &str, option: &str| {
         mounts.lines().find_map(|line| {
             let mut fields = line.split(' ').skip(1);
-            let (point, its, options) = (fields.next()?, fields.next()?, fields.next()?);
+            let point = fields.next()?;
+            let its = fields.next()?;
+            let options = fields.next()?;
             (its == kind && (option.is_empty() || options.split(',').any(|one| one == option))).then_some(point)
         })
     };

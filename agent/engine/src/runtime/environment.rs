@@ -14,7 +14,8 @@ fn name(entry: &str) -> &str {
 
 /// The given variables, then those of `defaults` that they do not set. A name without `=` removes a variable.
 pub(super) fn merge_env(given: &[String], defaults: &[String]) -> Vec<String> {
-    let (mut merged, mut positions) = (Vec::new(), HashMap::new());
+    let mut merged = Vec::new();
+    let mut positions = HashMap::new();
     for entry in given {
         match *positions.entry(name(entry)).or_insert(merged.len()) {
             at if at < merged.len() => merged[at] = entry,

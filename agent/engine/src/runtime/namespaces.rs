@@ -31,7 +31,8 @@ pub struct Joined {
 
 /// The entries of `linux.namespaces`. The container is in the node's namespace of each kind that is missing.
 pub fn namespaces(input: &Input<'_>) -> Vec<Value> {
-    let (isolation, joined) = (&input.config.isolation, input.joined);
+    let isolation = &input.config.isolation;
+    let joined = input.joined;
     let entry = |kind: &str, path: &Option<PathBuf>| match path {
         Some(path) => json!({"type": kind, "path": path}),
         None => json!({"type": kind}),

@@ -73,7 +73,8 @@ impl Overlay<'_> {
         }
         let mut data = format!("lowerdir={}", lower.join(":"));
         if let Some((upper, work)) = self.writable {
-            let (upper, work) = (short(upper, &mut held)?, short(work, &mut held)?);
+            let upper = short(upper, &mut held)?;
+            let work = short(work, &mut held)?;
             data += &format!(",upperdir={},workdir={}", upper.display(), work.display());
         }
         let data = std::ffi::CString::new(data).map_err(|_| io::ErrorKind::InvalidInput)?;

@@ -143,7 +143,9 @@ fn an_empty_entry_point_removes_the_images_and_a_group_alone_keeps_its_user_only
     c.spec.user = ":7".into();
     assert_eq!(resolve_process(&c, &image).unwrap().user, ":7");
     let id = "1".repeat(25);
-    let (task, service, node) = (id.parse().unwrap(), id.parse().unwrap(), id.parse().unwrap());
+    let task = id.parse().unwrap();
+    let service = id.parse().unwrap();
+    let node = id.parse().unwrap();
     c.task = Some(skep_proto::model::engine::TaskOwner { task, service, node });
     let process = resolve_process(&c, &image).unwrap();
     assert_eq!(

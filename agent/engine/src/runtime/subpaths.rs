@@ -44,7 +44,8 @@ pub fn pin(spec: &ContainerSpec, mounts: &mut [ResolvedMount], dir: &Path) -> io
     mount_change(dir, private)?;
     for (number, mount) in mounts.iter_mut().filter(|mount| is_subpath(spec, mount)).enumerate() {
         let opened = open_source(spec, mount)?;
-        let (source, point) = (rootfs::path_of(&opened), dir.join(number.to_string()));
+        let source = rootfs::path_of(&opened);
+        let point = dir.join(number.to_string());
         if source.is_dir() { fs::create_dir(&point) } else { File::create(&point).map(drop) }?;
         mount_bind_recursive(&source, &point)?;
         mount_change(&point, private)?;

@@ -25,7 +25,7 @@ enum Put {
 /// `parts` are all of the mount, each before those below it. A call that was interrupted can be repeated.
 pub fn copy(volume: &Path, parts: &[(&Delivery, SentLayers)], trees: &Trees) -> io::Result<()> {
     let is_large = |layers: &SentLayers| layers.listing.0.len() >= LARGE;
-    let large = Vec::from_iter(parts.iter().filter(|(_, layers)| is_large(layers)));
+    let large: Vec<_> = parts.iter().filter(|(_, layers)| is_large(layers)).collect();
     let is_on_tree = !volume.join(CONTENT).exists() && mount_tree(volume, &large, trees);
     let disk = Disk::open(volume)?;
     let mut record = Record::lock(&disk)?;
@@ -63,7 +63,7 @@ fn mount_tree(volume: &Path, parts: &[&(&Delivery, SentLayers)], trees: &Trees) 
             layers.first_listing().0.iter().try_for_each(|entry| put(disk, &delivery.scope, entry, layers).map(drop))
         })
     };
-    let layers = Vec::from_iter(parts.iter().map(|(_, layers)| layers.folder.as_path()));
+    let layers: Vec<_> = parts.iter().map(|(_, layers)| layers.folder.as_path()).collect();
     let warn = |error: &io::Error| tracing::warn!(%error, "sent files cannot be shared, and are linked one by one");
     !parts.is_empty() && trees.mount(&Digest::of(&key.join(&0)), &layers, volume, fill).inspect_err(warn).is_ok()
 }

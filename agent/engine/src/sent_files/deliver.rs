@@ -54,14 +54,16 @@ pub fn is_outdated(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
 pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayers) -> io::Result<bool> {
     let disk = Disk::open(volume)?;
     let mut record = Record::lock(&disk)?;
-    let (Delivery { part, service, .. }, scope) = (delivery, delivery.scope.without_data(&record.state));
+    let Delivery { part, service, .. } = delivery;
+    let scope = delivery.scope.without_data(&record.state);
     let known = record.state.at(&scope.location);
     if delivery.is_in(&record.state) {
         return Ok(!known.is_withheld);
     }
     let [decision, consent] =
         [part.overwrite, part.discard].map(|one| one.filter(|one| !known.overwrites.contains(one)));
-    let ((mut sent, mut others), new) = (scope.split(record.sent(&disk)?), scope.place(&layer.listing));
+    let (mut sent, mut others) = scope.split(record.sent(&disk)?);
+    let new = scope.place(&layer.listing);
     let has_forgotten = part.keeps_untracked && forget_untracked(&mut sent, &new);
     let mut differences = disk.compare(&sent, &new)?;
     let is_rollback = known.listings.contains(&part.listing);
@@ -177,12 +179,14 @@ impl Writer<'_> {
             make_folder(&parent, name)?;
             return find(&parent, name)?.filter(Node::is_dir).map_or(Ok(()), |folder| set_metadata(&folder, entry));
         }
-        let (new, mut entry) = (Node::open(&self.stage, staged.as_bytes())?, entry.clone());
+        let new = Node::open(&self.stage, staged.as_bytes())?;
+        let mut entry = entry.clone();
         let old = find(&parent, name)?.filter(|_| *found != Found::Nothing);
         let old_file = old.as_ref().filter(|old| old.kind() == FileType::RegularFile && old.kind() == new.kind());
         if let Some(old) = old_file {
             // As when a file is edited: what an entrypoint has set stays.
-            (entry.uid, entry.gid) = (old.stat().st_uid, old.stat().st_gid);
+            entry.uid = old.stat().st_uid;
+            entry.gid = old.stat().st_gid;
             if one.sent.is_some_and(|sent| sent.mode == entry.mode) {
                 entry.mode = mode_of(old);
             }

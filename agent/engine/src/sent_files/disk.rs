@@ -188,7 +188,8 @@ pub fn set_mode(node: &Node, mode: u32) -> io::Result<()> {
 
 /// The owner comes first, because changing it clears set-id bits.
 pub fn set_metadata(node: &Node, entry: &Entry) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
+    let uid = Uid::from_raw(entry.uid);
+    let gid = Gid::from_raw(entry.gid);
     fs::chownat(node, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
     set_mode(node, entry.mode)?;
     let time = Timespec { tv_sec: entry.mtime, tv_nsec: 0 };

@@ -51,7 +51,8 @@ pub fn import(volume: &Path, source: &Path) -> io::Result<()> {
 /// Through an archive, which keeps owners, modes, times, attributes and both kinds of links.
 pub(crate) fn copy_tree(source: &Path, stage: &Node, name: &[u8]) -> io::Result<()> {
     let top = Node::new(fs::open(source, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
-    let (root, (reader, writer)) = (stage.as_fd().try_clone_to_owned()?, io::pipe()?);
+    let root = stage.as_fd().try_clone_to_owned()?;
+    let (reader, writer) = io::pipe()?;
     std::thread::scope(|scope| {
         let packing = scope.spawn(move || pack_tree(&top, Some(name), BufWriter::new(writer), &|| Ok(())));
         let limits = Limits { bytes: u64::MAX, entries: u64::MAX };

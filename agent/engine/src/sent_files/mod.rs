@@ -74,7 +74,7 @@ impl Scope {
 
     /// Its entries, and the others.
     fn split(&self, mut listing: Listing) -> (Listing, Listing) {
-        let others = Vec::from_iter(listing.0.keys().filter(|path| !self.has(path)).cloned());
+        let others: Vec<_> = listing.0.keys().filter(|path| !self.has(path)).cloned().into_iter().collect();
         let others = Listing(others.iter().filter_map(|path| listing.0.remove_entry(path)).collect());
         (listing, others)
     }
@@ -96,10 +96,12 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
             (base.as_ref().map(|id| (id, &changes.removed)), &changes.entries, *keeps_untracked)
         }
     };
-    let (mut record, scope) = (Record::lock(&disk)?, scope.without_data(&state));
+    let mut record = Record::lock(&disk)?;
+    let scope = scope.without_data(&state);
     let recorded = record.sent(&disk)?;
     answer.damaged = record::damaged(&disk, &recorded)?;
-    let (mut sent, mut new) = (scope.split(recorded).0, scope.place(entries));
+    let mut sent = scope.split(recorded).0;
+    let mut new = scope.place(entries);
     if let Some((id, removed)) = base {
         let location = scope.location.as_bytes();
         if sent.id_below(location).to_string() != *id {
@@ -113,7 +115,7 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
     }
     let differences = disk.compare(&sent, &new)?;
     let removed = differences.iter().filter(|one| one.verdict == Verdict::Send && one.new.is_none());
-    let removed = BTreeSet::from_iter(removed.map(|one| one.path));
+    let removed: BTreeSet<_> = removed.map(|one| one.path).into_iter().collect();
     let is_folder = |entry: &Entry| entry.content == Content::Directory;
     for difference in &differences {
         let path = difference.path.get(scope.location.len() + 1..).unwrap_or_default();
@@ -146,14 +148,16 @@ pub fn set_data(volume: &Path, location: &str, is_data: bool) -> io::Result<()> 
 /// Forgets what was sent to a path and below it. The next start writes that again, unless the path is data from now on.
 pub fn forget(volume: &Path, path: &str, is_data: bool) -> io::Result<()> {
     let disk = Disk::open(volume)?;
-    let (mut record, scope) = (Record::lock(&disk)?, Scope::new(path, [])?);
+    let mut record = Record::lock(&disk)?;
+    let scope = Scope::new(path, [])?;
     let (_, others) = scope.split(record.sent(&disk)?);
     record.begin(&others)?;
     record.commit()?;
     for (location, known) in &mut record.state.locations {
         let is_inside = scope.has(location.as_bytes());
         if is_inside {
-            (known.is_data, known.is_withheld) = (is_data, is_data);
+            known.is_data = is_data;
+            known.is_withheld = is_data;
         }
         if !is_data && (is_inside || is_within(path.as_bytes(), location.as_bytes())) {
             known.services.clear();

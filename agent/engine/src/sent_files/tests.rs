@@ -14,7 +14,8 @@ use crate::images::SentLayers;
 type Files<'a> = &'a [(&'a str, &'a str)];
 
 fn listing(files: Files<'_>) -> Listing {
-    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
     let entry = |content, mode| Entry { content, mode, uid, gid, mtime: 1000, tracking: Tracking::Tracked };
     let mut listing = Listing::default();
     for (path, text) in files {
@@ -51,7 +52,8 @@ impl Volume {
     }
 
     fn send_as(&self, files: Files<'_>, change: impl FnOnce(&mut Delivery)) -> bool {
-        let (layer, listing) = (tempfile::tempdir().unwrap(), listing(files));
+        let layer = tempfile::tempdir().unwrap();
+        let listing = listing(files);
         fs::create_dir(layer.path().join("files")).unwrap();
         fs::write(layer.path().join("listing"), listing.encode()).unwrap();
         for (position, (path, ..)) in listing.files().enumerate() {
@@ -77,7 +79,8 @@ impl Volume {
 
     #[track_caller]
     fn has(&self, files: Files<'_>) {
-        let (mut found, mut open) = (BTreeMap::new(), vec![self.path("")]);
+        let mut found = BTreeMap::new();
+        let mut open = vec![self.path("")];
         while let Some(path) = open.pop() {
             let name = path.strip_prefix(self.path("")).unwrap().to_str().unwrap().to_owned();
             match fs::read_link(&path) {
@@ -141,7 +144,8 @@ fn data_gets_no_files() {
 fn a_restart_does_not_undo_the_files_of_another_service_or_part() {
     let volume = Volume::with(&[("a", "1"), ("data/b", "1")]);
     let other = |delivery: &mut Delivery| {
-        (delivery.service, delivery.scope) = ("worker".into(), Scope::new(CONTENT, ["data"]).unwrap());
+        delivery.service = "worker".into();
+        delivery.scope = Scope::new(CONTENT, ["data"]).unwrap();
     };
     assert!(volume.send_as(&[("a", "2")], other));
     assert!(volume.send(&[("a", "1"), ("data/b", "1")]));
@@ -161,7 +165,8 @@ fn a_mounted_file_replaces_dockers_folder_and_then_keeps_its_inode() {
 
 #[test]
 fn nothing_is_written_or_removed_through_a_link() {
-    let (volume, outside) = (Volume::with(&[("a", "1"), ("d/b", "1"), ("d/c", "1")]), Volume::with(&[("b", "1")]));
+    let volume = Volume::with(&[("a", "1"), ("d/b", "1"), ("d/c", "1")]);
+    let outside = Volume::with(&[("b", "1")]);
     fs::remove_dir_all(volume.path("d")).unwrap();
     fs::remove_file(volume.path("a")).unwrap();
     symlink(outside.path(""), volume.path("d")).unwrap();
@@ -195,10 +200,12 @@ fn what_an_interrupted_delivery_wrote_is_not_taken_for_the_containers() {
 
 #[test]
 fn tasks_that_start_together_deliver_once() {
-    let (volume, files) = (Volume::new(), [("a", "1"), ("d/b", "1")]);
+    let volume = Volume::new();
+    let files = [("a", "1"), ("d/b", "1")];
     std::thread::scope(|scope| {
         for service in 0..4 {
-            let (volume, files) = (&volume, &files);
+            let volume = &volume;
+            let files = &files;
             scope.spawn(move || assert!(volume.send_as(files, |delivery| delivery.service = service.to_string())));
         }
     });
@@ -208,7 +215,8 @@ fn tasks_that_start_together_deliver_once() {
 #[test]
 fn an_import_happens_once_and_only_into_an_empty_volume() {
     let files = [("a", "1"), ("db/b", "1"), ("link", "->a")];
-    let (node, volume) = (Volume::with(&files), Volume::new());
+    let node = Volume::with(&files);
+    let volume = Volume::new();
     assert!(import(volume.0.path(), &node.path("missing")).is_err() && !is_imported(volume.0.path()).unwrap());
     import(volume.0.path(), &node.path("")).unwrap();
     volume.write("a", "2");
@@ -217,7 +225,8 @@ fn an_import_happens_once_and_only_into_an_empty_volume() {
     assert_eq!(["", "a", "db"].map(|path| volume.path(path).metadata().unwrap().mode() & 0o777), [0o750, 0o640, 0o750]);
     node.has(&files);
 
-    let (file, used) = (Volume::new(), Volume::with(&[("other", "1")]));
+    let file = Volume::new();
+    let used = Volume::with(&[("other", "1")]);
     import(file.0.path(), &node.path("link")).unwrap();
     file.has(&[("", "1")]);
     assert_eq!(import(used.0.path(), &node.path("")).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
@@ -225,7 +234,8 @@ fn an_import_happens_once_and_only_into_an_empty_volume() {
 
 #[test]
 fn untracked_files_are_removed_only_with_consent_and_a_rollback_does_not_repeat_that() {
-    let (clone, laptop) = ([("a", "1")], [("a", "2"), ("b", "2"), ("photo", "p")]);
+    let clone = [("a", "1")];
+    let laptop = [("a", "2"), ("b", "2"), ("photo", "p")];
     let volume = Volume::with(&laptop);
     let ask = |base: Files<'_>| {
         let changes = Changes::between(&listing(base), &listing(&clone));
@@ -259,7 +269,9 @@ fn withheld_files_leave_a_folder_outdated_unless_it_is_data_or_has_had_none() {
     let files = [("a", "2")];
     let part = SentPart { listing: listing(&files).id().to_string(), ..SentPart::default() };
     let delivery = Delivery { service: "web".into(), part, scope: Scope::new(CONTENT, []).unwrap() };
-    let (changed, data, imported) = (Volume::with(&[("a", "1")]), Volume::with(&[("a", "1")]), Volume::new());
+    let changed = Volume::with(&[("a", "1")]);
+    let data = Volume::with(&[("a", "1")]);
+    let imported = Volume::new();
     data.ask(Ask::SetData(true));
     fs::create_dir(imported.path("")).unwrap();
     for (volume, expected) in [(changed, true), (data, false), (imported, false)] {

@@ -36,9 +36,11 @@ impl Trees {
         volume: &Path,
         fill: impl FnOnce(&Disk) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (tree, own) = (self.0.join(key.hex()), volume.with_file_name("overlay"));
+        let tree = self.0.join(key.hex());
+        let own = volume.with_file_name("overlay");
         let _not_collected = lock(&self.0, FlockOperation::LockShared)?;
-        let (building, root) = (lock(&tree, FlockOperation::LockExclusive)?, tree.join("root"));
+        let building = lock(&tree, FlockOperation::LockExclusive)?;
+        let root = tree.join("root");
         if !tree.join(USERS).try_exists()? {
             make_empty(&root)?;
             make_empty(&tree.join(LAYERS))?;
@@ -49,7 +51,8 @@ impl Trees {
             syncfs(&building)?;
             File::create(tree.join(USERS))?;
         }
-        let (upper, work) = (own.join("upper"), own.join("work"));
+        let upper = own.join("upper");
+        let work = own.join("work");
         [&own, &upper, &work].into_iter().try_for_each(|folder| make_empty(folder))?;
         fs::hard_link(tree.join(USERS), own.join(USERS))?;
         Overlay { layers: &[root], writable: Some((&upper, &work)), target: volume }.mount(OverlayApi::Newest)
@@ -98,7 +101,8 @@ mod tests {
     #[test]
     fn a_tree_stays_while_a_volume_or_an_image_needs_it() {
         let root = tempfile::tempdir().unwrap();
-        let (trees, names) = (Trees(root.path().join("trees")), ["mounted", "of-image", "unused", "incomplete"]);
+        let trees = Trees(root.path().join("trees"));
+        let names = ["mounted", "of-image", "unused", "incomplete"];
         for name in names {
             let tree = trees.0.join(name);
             fs::create_dir_all(tree.join(LAYERS)).unwrap();

@@ -45,7 +45,8 @@ impl Target {
         if !node.is_dir() {
             return Ok(vec![entry(&node, self.name())?]);
         }
-        let (mut entries, mut walk) = (vec![entry(&node, b".")?], Walk::new(&node)?);
+        let mut entries = vec![entry(&node, b".")?];
+        let mut walk = Walk::new(&node)?;
         while let Some(child) = walk.next_node()? {
             entries.push(entry(&child, walk.path())?);
         }
@@ -113,7 +114,8 @@ fn open_for_reading(folder: &Node) -> io::Result<File> {
 }
 
 fn entry(node: &Node, name: &[u8]) -> io::Result<FileEntry> {
-    let (stat, text) = (node.stat(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+    let stat = node.stat();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok(FileEntry {
         name: text(name),
         mode: stat.st_mode,

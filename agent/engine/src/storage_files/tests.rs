@@ -35,7 +35,8 @@ fn read(root: &TempDir, path: &str) -> String {
 
 #[test]
 fn an_upload_adds_to_a_folder_and_rewrites_files_in_place() {
-    let (root, local) = (tree(&[("a/old", "longer"), ("a/stays", "")]), tree(&[("a/old", "new"), ("b/c", "x")]));
+    let root = tree(&[("a/old", "longer"), ("a/stays", "")]);
+    let local = tree(&[("a/old", "new"), ("b/c", "x")]);
     let inode = || root.path().join("a/old").metadata().unwrap().ino();
     let before = inode();
     put(&root, "", &archive(local.path())).unwrap();
@@ -49,14 +50,17 @@ fn an_upload_adds_to_a_folder_and_rewrites_files_in_place() {
 
 #[test]
 fn an_upload_that_breaks_off_changes_nothing() {
-    let (root, local) = (tree(&[("a", "old")]), tree(&[("a", "new"), ("b", &"x".repeat(100_000))]));
+    let root = tree(&[("a", "old")]);
+    let local = tree(&[("a", "new"), ("b", &"x".repeat(100_000))]);
     assert!(put(&root, "", &archive(local.path())[..50_000]).is_err());
     assert_eq!((read(&root, "a"), listed(&root, "")), ("old".into(), vec![".".into(), "a".into()]));
 }
 
 #[test]
 fn no_link_leads_out_of_the_storage() {
-    let (root, outside, local) = (tree(&[]), tree(&[("key", "secret")]), tree(&[("a", ""), ("out/key", "x")]));
+    let root = tree(&[]);
+    let outside = tree(&[("key", "secret")]);
+    let local = tree(&[("a", ""), ("out/key", "x")]);
     symlink(outside.path(), root.path().join("out")).unwrap();
     symlink(outside.path().join("key"), root.path().join("file")).unwrap();
     let through = Target::new(root.path(), "out/key").unwrap();
@@ -72,7 +76,8 @@ fn no_link_leads_out_of_the_storage() {
 
 #[test]
 fn only_the_stage_of_an_abandoned_upload_is_removed() {
-    let (root, markers) = (tree(&[("dead/.skep-upload/a", ""), ("dead/b", ""), ("live/c", "")]), tree(&[]));
+    let root = tree(&[("dead/.skep-upload/a", ""), ("dead/b", ""), ("live/c", "")]);
+    let markers = tree(&[]);
     symlink(root.path().canonicalize().unwrap().join("dead"), markers.path().join("1")).unwrap();
     let target = Target::new(root.path(), "live/c").unwrap();
     let live = Upload::receive(&target, &archive(&target.0)[..], markers.path()).unwrap();

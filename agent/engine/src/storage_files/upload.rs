@@ -35,8 +35,8 @@ impl Upload {
             tracing::warn!(%error, "cannot record an upload");
         }
         clear(&upload.stage)?;
-        let (root, limits) =
-            (upload.stage.as_fd().try_clone_to_owned()?, Limits { bytes: u64::MAX, entries: u64::MAX });
+        let root = upload.stage.as_fd().try_clone_to_owned()?;
+        let limits = Limits { bytes: u64::MAX, entries: u64::MAX };
         extract(archive, root, &Extract::default(), &limits, &|| Ok(()))?;
         Ok(upload)
     }
@@ -77,7 +77,8 @@ impl Upload {
             _ => (target.parent()?, target.name()),
         };
         if place((&self.stage, name), (&parent, new_name), keeps_owners)? {
-            let (into, mut walk) = (below(&parent, new_name)?, Walk::new(&top)?);
+            let into = below(&parent, new_name)?;
+            let mut walk = Walk::new(&top)?;
             check_kinds(&top, &into)?;
             while let Some(node) = walk.next_node()? {
                 let (folder, name) = split(walk.path());
@@ -128,7 +129,8 @@ fn place(
     (folder, name): (&Node, &[u8]),
     keeps_owners: bool,
 ) -> Result<bool, ArchiveError> {
-    let (new, owner) = (below(stage, staged)?, |node: &Node| (Some(node.stat().st_uid), Some(node.stat().st_gid)));
+    let new = below(stage, staged)?;
+    let owner = |node: &Node| (Some(node.stat().st_uid), Some(node.stat().st_gid));
     match find(folder, name)? {
         Some(old) if old.is_dir() != new.is_dir() => Err(other_kind(name)),
         Some(old) if old.is_dir() || [old.kind(), new.kind()] == [FileType::RegularFile; 2] => {
@@ -152,7 +154,8 @@ fn place(
 
 /// Keeps owner, mode and inode, which a container may have mounted. The space is reserved before the first write.
 fn overwrite(old: &Node, new: &Node) -> io::Result<()> {
-    let (mut file, size) = (File::options().write(true).open(old.path())?, new.stat().st_size.unsigned_abs());
+    let mut file = File::options().write(true).open(old.path())?;
+    let size = new.stat().st_size.unsigned_abs();
     if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) = fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, size) {
         return Err(error.into());
     }

@@ -36,7 +36,8 @@ impl Volumes {
     /// [`VolumeError::NotFound`], [`VolumeError::Immovable`], [`VolumeError::Storage`].
     pub fn create_from(&self, source: &str, new: NewVolume) -> Result<(), VolumeError> {
         options::check_name(&new.name)?;
-        let (source, tmp) = (self.movable(source)?.mountpoint, self.0.tmp());
+        let source = self.movable(source)?.mountpoint;
+        let tmp = self.0.tmp();
         create_dir(&tmp)?;
         let copy = || {
             crate::sent_files::copy_tree(&source, &skep_archive::open_folder(&tmp)?, CONTENT.as_bytes())?;
@@ -91,7 +92,8 @@ impl Volumes {
     /// # Errors
     /// [`VolumeError::Storage`].
     pub fn copies(&self, shelf: Shelf) -> Result<Vec<(String, Duration)>, VolumeError> {
-        let (dir, now) = (self.0.shelf(shelf), (self.0.clock)());
+        let dir = self.0.shelf(shelf);
+        let now = (self.0.clock)();
         let entries = unless_missing(fs::read_dir(&dir)).map_err(|e| storage("read directory", &dir, e))?;
         let copy = |entry: fs::DirEntry| {
             let seconds = u64::try_from(entry.metadata().ok()?.mtime()).unwrap_or_default();

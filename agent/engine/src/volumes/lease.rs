@@ -54,7 +54,8 @@ impl Leases {
     /// # Errors
     /// [`VolumeError::NoLease`] after `patience`.
     pub async fn wait_for(&self, volumes: &[&str], patience: Duration) -> Result<(), VolumeError> {
-        let (mut changes, deadline) = (self.0.subscribe(), tokio::time::Instant::now() + patience);
+        let mut changes = self.0.subscribe();
+        let deadline = tokio::time::Instant::now() + patience;
         while let Some(lacking) = volumes.iter().find(|volume| self.is_lacking(volume)) {
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
                 return Err(VolumeError::NoLease((*lacking).to_owned()));
@@ -92,7 +93,8 @@ impl Volumes {
     /// # Errors
     /// [`VolumeError::Storage`], and with `is_required` [`VolumeError::NotFound`].
     pub async fn mark_leased(&self, name: &str, is_required: bool) -> Result<(), VolumeError> {
-        let (inner, name) = (self.0.clone(), name.to_owned());
+        let inner = self.0.clone();
+        let name = name.to_owned();
         blocking(move || {
             // Locked, so that the directory is not renamed during the write.
             let volumes = inner.volumes();

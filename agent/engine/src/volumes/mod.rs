@@ -190,7 +190,8 @@ impl Volumes {
             let volumes = read_all(&root)?;
             let plugins = plugin::Places::default();
             let leases = Leases::read(&root, volumes.keys());
-            let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
+            let seals = Mutex::new(moves::read_seals(&root, volumes.keys()));
+            let volumes = Mutex::new(volumes);
             let (mounting, changed, progress, standbys, pauses, failed) = Default::default();
             Ok(Self(Arc::new(Inner {
                 root,
@@ -304,7 +305,8 @@ impl Volumes {
         if !force && self.sealed_at(name).is_some() {
             return Err(VolumeError::Sealed(name.to_owned()));
         }
-        let (inner, name) = (self.0.clone(), name.to_owned());
+        let inner = self.0.clone();
+        let name = name.to_owned();
         blocking(move || match inner.remove(&name, force) {
             Err(VolumeError::NotFound(_)) if force => Ok(()),
             result => result,

@@ -23,7 +23,8 @@ pub fn attach(name: &str, spec: &MountSpec, target: &Path) -> Result<(), VolumeE
     }
     let data = data_of(spec).map_err(fail)?;
     let data = (!data.is_empty()).then(|| std::ffi::CString::new(data)).transpose().map_err(|e| fail(e.into()))?;
-    let (device, kind) = (spec.device.as_str(), spec.kind.as_str());
+    let device = spec.device.as_str();
+    let kind = spec.kind.as_str();
     mount(device, target, kind, spec.flags, data.as_deref()).map_err(|e| fail(e.into()))?;
     let beside_bind = spec.flags - MountFlags::BIND - MountFlags::REC;
     if spec.is_bind() && !beside_bind.is_empty() {
@@ -95,7 +96,8 @@ fn is_mounted(target: &Path) -> io::Result<bool> {
 /// Blanks and backslashes are escaped as three octal digits.
 fn unescape(point: &str) -> std::ffi::OsString {
     let bytes = point.as_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
+    let mut out = Vec::with_capacity(bytes.len());
+    let mut at = 0;
     while at < bytes.len() {
         let octal = point.get(at + 1..at + 4).filter(|_| bytes[at] == b'\\');
         match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {

@@ -27,7 +27,7 @@ impl Volumes {
 
     /// For each volume that was sealed and opened again, the epoch of that seal. No other node had it open then.
     pub fn epochs(&self) -> BTreeMap<String, u64> {
-        let names = Vec::from_iter(self.0.volumes().keys().cloned());
+        let names: Vec<_> = self.0.volumes().keys().cloned().into_iter().collect();
         let open = names.into_iter().filter(|name| self.sealed_at(name).is_none());
         open.filter_map(|name| Some((read_epoch(&self.0.root.join(&name).join(OPENED))?, name)))
             .map(|(epoch, name)| (name, epoch))
@@ -131,7 +131,8 @@ impl Volumes {
         }
         self.remove_copy(Shelf::Replicas, name)?;
         self.make_room();
-        let (dir, replica) = (self.0.root.join(name), self.copy_dir(Shelf::Replicas, name)?);
+        let dir = self.0.root.join(name);
+        let replica = self.copy_dir(Shelf::Replicas, name)?;
         create_dir(&self.0.shelf(Shelf::Replicas))?;
         self.0.touch(&dir)?;
         let mut volumes = self.0.volumes();

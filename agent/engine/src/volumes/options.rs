@@ -65,8 +65,11 @@ pub fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<Option<Mo
     let required = |key: &str| {
         options.get(key).filter(|v| !v.is_empty()).ok_or_else(|| invalid(format!("missing required option: {key:?}")))
     };
-    let (device, kind) = (required("device")?.clone(), required("type")?.clone());
-    let (mut flags, mut data, mut address) = (MountFlags::empty(), Vec::new(), None);
+    let device = required("device")?.clone();
+    let kind = required("type")?.clone();
+    let mut flags = MountFlags::empty();
+    let mut data = Vec::new();
+    let mut address = None;
     for option in options.get("o").map_or("", String::as_str).split(',').filter(|option| !option.is_empty()) {
         match flag(option) {
             Some((set, true)) => flags |= set,

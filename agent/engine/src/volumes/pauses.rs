@@ -22,7 +22,8 @@ pub struct LongPause {
 impl Volumes {
     /// A long pause counts until one takes less than a third of its limit, so that the warning does not come and go.
     pub fn record_pause(&self, names: &[String], length: Duration, limit: Duration) {
-        let (mut pauses, at) = (self.pauses(), (self.0.clock)());
+        let mut pauses = self.pauses();
+        let at = (self.0.clock)();
         for name in names {
             if length > limit / 2 {
                 pauses.insert(name.clone(), LongPause { length, limit, at });
@@ -34,7 +35,8 @@ impl Volumes {
 
     /// By volume.
     pub fn long_pauses(&self) -> BTreeMap<String, LongPause> {
-        let (mut pauses, now) = (self.pauses(), (self.0.clock)());
+        let mut pauses = self.pauses();
+        let now = (self.0.clock)();
         pauses.retain(|name, pause| now.since(pause.at) < KEPT && self.get(name).is_ok());
         pauses.clone()
     }

@@ -45,7 +45,8 @@ impl Volumes {
             for volume in offered.into_iter().flatten() {
                 let known = all.entry(volume.name.clone()).or_insert_with(|| volume.clone());
                 if known.driver == volume.driver {
-                    (known.is_global, known.mountpoint) = (volume.is_global, volume.mountpoint);
+                    known.is_global = volume.is_global;
+                    known.mountpoint = volume.mountpoint;
                 }
             }
             Ok(all.into_values().collect())
@@ -62,7 +63,8 @@ impl Volumes {
             Ok(volume) if volume.driver == super::DRIVER => return Ok(volume),
             known => known,
         };
-        let (inner, name) = (self.0.clone(), name.to_owned());
+        let inner = self.0.clone();
+        let name = name.to_owned();
         blocking(move || match (known, inner.offered(&name)) {
             (Ok(known), Some(told)) if told.driver == known.driver => {
                 Ok(Volume { is_global: told.is_global, mountpoint: told.mountpoint, ..known })

@@ -12,13 +12,14 @@ use super::*;
 
 /// Serves the plugin `cloud` in `directory`; its volumes are below `content`. Returns the calls, as they come.
 fn serve(directory: &Path, content: PathBuf) -> Arc<Mutex<Vec<String>>> {
-    let (calls, listener) =
-        (Arc::new(Mutex::new(Vec::new())), UnixListener::bind(directory.join("cloud.sock")).unwrap());
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let listener = UnixListener::bind(directory.join("cloud.sock")).unwrap();
     let seen = calls.clone();
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let mut client = BufReader::new(client.unwrap());
-            let (mut head, mut length) = (String::new(), 0);
+            let mut head = String::new();
+            let mut length = 0;
             while !head.ends_with("\r\n\r\n") {
                 let from = head.len();
                 client.read_line(&mut head).unwrap();
@@ -50,7 +51,8 @@ fn serve(directory: &Path, content: PathBuf) -> Arc<Mutex<Vec<String>>> {
 #[tokio::test]
 async fn a_plugin_makes_mounts_and_removes_its_volumes() {
     let root = tempfile::tempdir().unwrap();
-    let (plugins, content) = (root.path().join("plugins"), root.path().join("content"));
+    let plugins = root.path().join("plugins");
+    let content = root.path().join("content");
     fs::create_dir(&plugins).unwrap();
     fs::create_dir(&content).unwrap();
     let calls = serve(&plugins, content.clone());

@@ -83,7 +83,8 @@ impl Volumes {
         let description = Description { format: 1, at: (self.0.clock)(), size: crate::disk::used(&dir.join(CONTENT)) };
         write_json(&dir.join(DESCRIPTION), &description)?;
         sync(dir)?;
-        let (parent, path) = (self.use_copy(Shelf::Snapshots, volume)?, self.snapshot_dir(volume, name)?);
+        let parent = self.use_copy(Shelf::Snapshots, volume)?;
+        let path = self.snapshot_dir(volume, name)?;
         renameat_with(CWD, dir, CWD, &path, RenameFlags::NOREPLACE).map_err(|e| storage("create", &path, e.into()))?;
         [&*parent, dir.parent().unwrap_or(&parent)].into_iter().try_for_each(sync)
     }

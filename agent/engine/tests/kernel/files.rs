@@ -80,7 +80,8 @@ async fn sh(node: &Node, id: ContainerId, script: &str) -> String {
 }
 
 fn mount(kind: &'static str, source: &Path, target: &str, writable: bool) -> ResolvedMount {
-    let (source, target) = (source.to_owned(), target.to_owned());
+    let source = source.to_owned();
+    let target = target.to_owned();
     ResolvedMount { kind, name: String::new(), source, target, writable, propagation: String::new() }
 }
 

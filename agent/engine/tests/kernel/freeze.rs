@@ -33,7 +33,8 @@ impl World {
     }
 
     async fn configured(words: &[&str], change: impl FnOnce(&mut ContainerConfig)) -> Self {
-        let (node, leases) = (Node::new().await, Leases::default());
+        let node = Node::new().await;
+        let leases = Leases::default();
         node.containers.enforce_leases(leases.clone());
         let volume = node.dir.path().join("volume");
         fs::create_dir(&volume).unwrap();
@@ -117,7 +118,8 @@ impl World {
 #[ignore = "needs root"]
 async fn a_container_is_frozen_until_the_last_freeze_ends_and_an_exec_waits_for_that() {
     let w = World::new().await;
-    let (first, second) = (w.freeze(LONG).await.unwrap(), w.freeze(LONG).await.unwrap());
+    let first = w.freeze(LONG).await.unwrap();
+    let second = w.freeze(LONG).await.unwrap();
     let began = boot_time();
     let exec = ExecConfig { command: vec!["touch".into(), "/v/exec".into()], ..ExecConfig::default() };
     let thaw = async {
@@ -265,7 +267,8 @@ async fn a_lease_ends_also_while_the_shim_hangs() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn health_checks_of_a_frozen_container_do_not_count() {
-    let (interval, timeout) = (Duration::from_millis(10), Duration::from_millis(50));
+    let interval = Duration::from_millis(10);
+    let timeout = Duration::from_millis(50);
     let check = Healthcheck { test: vec!["CMD".into(), "true".into()], interval, timeout, ..Healthcheck::default() };
     let w = World::configured(&["sh", "-c", COUNTER], |config| config.spec.healthcheck = Some(check)).await;
     w.node.start(w.id).await;

@@ -235,7 +235,8 @@ async fn configured_capabilities_are_effective() {
         let script = format!("awk '/CapEff/ {{print $2}}' /proc/self/status; {script}");
         let mut config = node.config(&["sh", "-c", &script]);
         let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        (config.spec.cap_add, config.spec.cap_drop) = (list(add), list(drop));
+        config.spec.cap_add = list(add);
+        config.spec.cap_drop = list(drop);
         let (_, out, err) = node.run(config).await;
         format!("{out}{err}")
     };

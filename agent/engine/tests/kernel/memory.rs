@@ -23,7 +23,8 @@ async fn each_killed_child_is_one_event_and_one_failure_also_across_a_restart_of
     for kills in [1, 2] {
         node.reopen().await;
         node.containers.keep_history(History::new(&node.dir.path().join("history"), Default::default()));
-        let (history, mut events) = (node.containers.history().unwrap(), node.containers.events());
+        let history = node.containers.history().unwrap();
+        let mut events = node.containers.events();
         let command = ["dd", "if=/dev/zero", "of=/dev/null", "bs=200M", "count=1"].map(str::to_owned).into();
         assert_eq!(node.exec(id, ExecConfig { command, ..ExecConfig::default() }).await.0, 137);
         while within(events.recv()).await.unwrap().kind != EventKind::Oom {}
@@ -31,7 +32,7 @@ async fn each_killed_child_is_one_event_and_one_failure_also_across_a_restart_of
         assert!(state.oom_killed && state.pid != 0);
         let failures = || history.failures(&HistoryQuery::default(), None).unwrap().failures;
         eventually_async("the failure is recorded", async || failures().len() >= kills).await;
-        let causes = Vec::from_iter(failures().iter().map(|failure| failure.cause()));
+        let causes: Vec<_> = failures().iter().map(|failure| failure.cause()).collect();
         assert_eq!(causes, vec!["out of memory (a process was killed, and the container continued)"; kills]);
         assert!(std::iter::from_fn(|| events.try_recv().ok()).all(|event| event.kind != EventKind::Oom));
     }

@@ -40,7 +40,9 @@ impl Drop for Shared {
 }
 
 fn bind(source: &Path, target: &str, propagation: &str) -> ResolvedMount {
-    let (source, target, propagation) = (source.to_owned(), target.into(), propagation.into());
+    let source = source.to_owned();
+    let target = target.into();
+    let propagation = propagation.into();
     ResolvedMount { kind: "bind", name: String::new(), source, target, writable: true, propagation }
 }
 
@@ -63,7 +65,8 @@ async fn start(node: &Node, script: &str, mounts: Vec<ResolvedMount>) -> (Contai
 #[ignore = "needs root"]
 async fn sources_are_looked_up_on_the_node() {
     let node = Node::new().await;
-    let (shared, link) = (Shared::new(&node), node.dir.path().join("link"));
+    let shared = Shared::new(&node);
+    let link = node.dir.path().join("link");
     shared.mount_disk();
     std::os::unix::fs::symlink(&shared.0, &link).unwrap();
     let mounts = vec![bind(&link, "/m", ""), bind(&link.join("disk/made"), "/file", "")];
@@ -82,7 +85,8 @@ async fn a_source_may_hold_a_mount_namespace_as_run_does_with_snapd() {
     let source = Shared::new(&node);
     mount_change(&source.0, MountPropagationFlags::PRIVATE).unwrap();
     source.mount_disk();
-    let (namespace, file) = (empty_mounts::create(node.dir.path()).unwrap(), source.0.join("snap.mnt"));
+    let namespace = empty_mounts::create(node.dir.path()).unwrap();
+    let file = source.0.join("snap.mnt");
     fs::write(&file, "").unwrap();
     mount_bind(namespace.path(), &file).unwrap();
     let (id, root) = start(&node, "true", vec![bind(&source.0, "/m", "")]).await;

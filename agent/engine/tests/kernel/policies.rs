@@ -22,7 +22,8 @@ async fn names_are_unique_and_containers_are_found_by_name_and_prefix() {
     let first = node.config(&["true"]);
     let mut second = node.config(&["true"]);
     second.name = first.name.clone();
-    let (name, id) = (first.name.clone(), node.create(first).await);
+    let name = first.name.clone();
+    let id = node.create(first).await;
     let new = NewContainer { config: second.clone(), image: node.image.clone(), mounts: Vec::new() };
     assert!(
         matches!(node.containers.create(new.clone()).await, Err(ContainerError::Conflict(t)) if t.starts_with("Conflict. The container name"))

@@ -145,7 +145,8 @@ async fn a_running_container_is_measured_while_somebody_watches() {
     node.start(id).await;
     let Measured { before, now } = measured(&node.containers, id).await;
     let before = before.unwrap();
-    let (used, of_all) = (now.cpu.total - before.cpu.total, now.cpu.node - before.cpu.node);
+    let used = now.cpu.total - before.cpu.total;
+    let of_all = now.cpu.node - before.cpu.node;
     assert!(used > 0 && used <= of_all, "{used} of {of_all}");
     assert_eq!((now.memory.limit, now.pids, now.pids_limit), (64 << 20, 1, 50));
     assert!(now.memory.used > 0 && now.memory.details.iter().any(|(key, _)| key.ends_with("inactive_file")));

@@ -59,7 +59,8 @@ async fn the_built_in_runtime_confines_a_container_as_runc_does() {
         let mut seen = Vec::new();
         for runtime in ["", "other"] {
             let mut config = node.config(&["sh", "-c", script]);
-            (config.isolation.runtime, config.spec.user) = (runtime.into(), user.into());
+            config.isolation.runtime = runtime.into();
+            config.spec.user = user.into();
             config.spec.read_only = is_read_only;
             // Without one, some versions of runc pass on the soft limit that Go has raised.
             config.spec.ulimits = vec![Ulimit { name: "nofile".into(), soft: 500, hard: 1000 }];

@@ -25,7 +25,8 @@ async fn shims_share_one_read_only_copy_and_init_is_another() {
         config.spec.init = Some(true);
         let id = node.create(config).await;
         node.start(id).await;
-        let (shim, init) = (node.shim_of(id), node.containers.inspect(id).unwrap().state.pid);
+        let shim = node.shim_of(id);
+        let init = node.containers.inspect(id).unwrap().state.pid;
         assert_eq!(fs::read_to_string(format!("/proc/{shim}/comm")).unwrap(), "skep-shim\n");
         let paths = [format!("/proc/{shim}/exe"), format!("/proc/{init}/root/sbin/docker-init")];
         assert!(statvfs(&paths[0]).unwrap().f_flag.contains(StatVfsMountFlags::RDONLY));
@@ -41,17 +42,21 @@ async fn shims_share_one_read_only_copy_and_init_is_another() {
 async fn a_subpath_that_becomes_a_link_after_the_daemons_check_is_not_mounted() {
     let mut node = Node::new().await;
     let dir = node.dir.path().canonicalize().unwrap();
-    let (source, shim) = (dir.join("volume/part"), dir.join("late-shim"));
+    let source = dir.join("volume/part");
+    let shim = dir.join("late-shim");
     fs::create_dir_all(&source).unwrap();
     fs::create_dir(dir.join("outside")).unwrap();
-    let (part, real) = (source.display(), node.config.shim.display());
+    let part = source.display();
+    let real = node.config.shim.display();
     fs::write(&shim, format!("#!/bin/sh\nrmdir {part} && ln -s ../outside {part} && exec {real} \"$@\"")).unwrap();
     fs::set_permissions(&shim, fs::Permissions::from_mode(0o755)).unwrap();
     node.config.shim = shim;
     node.reopen().await;
 
     let mut config = node.config(&["true"]);
-    let (id, name, target) = (config.id, "volume".to_owned(), "/part".to_owned());
+    let id = config.id;
+    let name = "volume".to_owned();
+    let target = "/part".to_owned();
     config.spec.mounts.push(Mount {
         kind: MountKind::Volume,
         source: name.clone(),
@@ -97,7 +102,8 @@ async fn the_setup_does_not_run_in_a_shared_pid_namespace() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_container_does_not_inherit_the_daemons_processors() {
-    let (all, mut one) = (sched_getaffinity(None).unwrap().count(), CpuSet::new());
+    let all = sched_getaffinity(None).unwrap().count();
+    let mut one = CpuSet::new();
     one.set(sched_getcpu());
     // The threads that start shims inherit it.
     sched_setaffinity(None, &one).unwrap();

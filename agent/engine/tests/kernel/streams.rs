@@ -43,7 +43,8 @@ async fn a_process_waits_for_the_client_that_started_it() {
     let id = create(&node, &write, "none", &[]).await;
     let first = node.containers.attach(id, OUTPUT).await.unwrap();
     node.start(id).await;
-    let (session, its_child) = (exec(&node, id, &write).await, exec(&node, id, &format!("{write} &")).await);
+    let session = exec(&node, id, &write).await;
+    let its_child = exec(&node, id, &format!("{write} &")).await;
     let with_daemon = exec(&node, id, "sleep 1000 & echo started; echo unwanted >&2").await;
     tokio::time::sleep(LATE).await;
     assert_eq!(read(with_daemon).await, ("started\n".into(), String::new()));

@@ -158,7 +158,7 @@ impl Client {
     async fn adopt(&mut self) -> io::Result<Vec<Process>> {
         let (Ok(dir), mut processes) = (File::open(&self.dir), Vec::new()) else { return Ok(Vec::new()) };
         let names = fs::read_dir(&self.dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        for name in Vec::from_iter(names.filter(|name| name.ends_with(SUFFIX))) {
+        for name in names.filter(|name| name.ends_with(SUFFIX)).into_iter().collect::<Vec<_>>() {
             let connected = async {
                 Process::connect(name.clone(), UnixStream::connect(short_path(&dir, &name)).await?, &[]).await
             };

@@ -78,7 +78,8 @@ impl Process {
     pub async fn next(&mut self) -> io::Result<Vec<RouteUsage>> {
         let frame = self.link.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         let GatewayReport { sequence, busy, routes } = decode(&frame).map_err(io::Error::other)?;
-        (self.confirmed, self.busy) = (sequence, busy);
+        self.confirmed = sequence;
+        self.busy = busy;
         Ok(routes)
     }
 }

@@ -31,10 +31,13 @@ impl Activity {
     /// `bytes_read` returns what the client has acknowledged. A slow one takes minutes to drain the socket's buffer, and
     /// no part of a body moves meanwhile.
     pub async fn expired(&self, bytes_read: impl Fn() -> u64) {
-        let (mut seen, mut read, mut quiet) = (0, 0, 0);
+        let mut seen = 0;
+        let mut read = 0;
+        let mut quiet = 0;
         loop {
             tokio::time::sleep(TICK).await;
-            let (progress, before) = (self.progress.load(Relaxed), std::mem::replace(&mut read, bytes_read()));
+            let progress = self.progress.load(Relaxed);
+            let before = std::mem::replace(&mut read, bytes_read());
             let has_moved = std::mem::replace(&mut seen, progress) != progress || read >= before + MIN_READ;
             quiet = if has_moved { 0 } else { quiet + 1 };
             let is_idle = self.open.load(Relaxed) == 0 && (quiet >= IDLE || progress == 0);
@@ -69,8 +72,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_reads_slowly_is_not_stalled() {
         for (bytes_per_second, is_cut) in [(16_000, false), (1000, false), (10, true)] {
-            let (activity, began) =
-                (Activity { open: 1.into(), stalled: 1.into(), ..Activity::default() }, Instant::now());
+            let activity = Activity { open: 1.into(), stalled: 1.into(), ..Activity::default() };
+            let began = Instant::now();
             let expired = activity.expired(|| began.elapsed().as_secs() * bytes_per_second);
             assert_eq!(timeout(100 * TICK, expired).await.is_ok(), is_cut, "{bytes_per_second}");
         }

@@ -48,8 +48,8 @@ mod tests {
 
     #[test]
     fn the_addresses_of_one_ipv6_network_share_a_limit() {
-        let (admission, address) =
-            (Admission::default(), |n: u32| IpAddr::from(Ipv6Addr::from_bits(1 << 100 | u128::from(n))));
+        let admission = Admission::default();
+        let address = |n: u32| IpAddr::from(Ipv6Addr::from_bits(1 << 100 | u128::from(n)));
         assert!((0..MAX_OF_CLIENT).all(|n| admission.enter(address(n), false)));
         assert!(!admission.enter(address(9999), false) && admission.enter([192, 0, 2, 1].into(), false));
         admission.leave(address(0));

@@ -55,7 +55,8 @@ pub fn listen(gateway: &Arc<Gateway>, socket: std::net::TcpListener, is_tls: boo
     // Accepted sockets inherit these.
     sockopt::set_tcp_nodelay(&socket, true)?;
     keep_alive(&socket)?;
-    let (listener, gateway) = (TcpListener::from_std(socket)?, Arc::clone(gateway));
+    let listener = TcpListener::from_std(socket)?;
+    let gateway = Arc::clone(gateway);
     let tls = is_tls.then(|| tls::acceptor(&gateway)).transpose().map_err(io::Error::other)?;
     gateway.open.clone().spawn(async move {
         // The socket is closed, never shut down: the successor has the same one, with its queue.
@@ -87,9 +88,12 @@ async fn serve(gateway: Arc<Gateway>, mut stream: TcpStream, peer: IpAddr, tls: 
         let named = timeout(OPENING, Box::pin(proxy_header::read(&mut stream))).await.ok()?.ok()?;
         address = named.unwrap_or(address).to_canonical();
     }
-    let (is_trusted, header) = (trusts(address), HeaderValue::try_from(address.to_string()).ok()?);
+    let is_trusted = trusts(address);
+    let header = HeaderValue::try_from(address.to_string()).ok()?;
     gateway.admission.enter(address, is_trusted).then_some(())?;
-    let (activity, logins, socket) = (Activity::default(), OnceLock::new(), stream.as_raw_fd());
+    let activity = Activity::default();
+    let logins = OnceLock::new();
+    let socket = stream.as_raw_fd();
     let client =
         Arc::new(Client { gateway, address, header, is_tls: tls.is_some(), is_trusted, activity, logins, socket });
     let Some(tls) = tls else {

@@ -58,7 +58,8 @@ pub fn load(chain: &str, key: &str) -> Option<Arc<CertifiedKey>> {
 
 /// The certificate that answers TLS-ALPN-01 (RFC 8737 section 3).
 pub fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
-    let (key, mut params) = (rcgen::KeyPair::generate().ok()?, rcgen::CertificateParams::new([host.to_owned()]).ok()?);
+    let key = rcgen::KeyPair::generate().ok()?;
+    let mut params = rcgen::CertificateParams::new([host.to_owned()]).ok()?;
     params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(digest));
     // Not `from_der`: it parses the certificate, and refuses the critical extension.
     load(&params.self_signed(&key).ok()?.pem(), &key.serialize_pem())

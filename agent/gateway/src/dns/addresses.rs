@@ -88,7 +88,8 @@ mod tests {
     fn a_name_has_an_address_and_a_mark_after_each_step() {
         let [old, kept, new] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
         let found = [Entry::Owner("old".into()), Entry::Address(old), Entry::Address(kept)];
-        let (owner, former_owners) = (Some("new".into()), ["old".into()].into());
+        let owner = Some("new".into());
+        let former_owners = ["old".into()].into();
         let expected = [
             (Change::Add, Entry::Owner("new".into())),
             (Change::Add, Entry::Address(new)),

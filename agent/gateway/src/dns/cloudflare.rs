@@ -74,9 +74,10 @@ pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Up
             is_proxied = proxy_of(&api.entries(&records, &wildcard).await?);
         }
     }
-    let (ttl, is_proxied) = (update.ttl_seconds.max(TTL), is_proxied.unwrap_or_default());
+    let ttl = update.ttl_seconds.max(TTL);
+    let is_proxied = is_proxied.unwrap_or_default();
     let path = |one: &Value| id(one).map(|id| format!("{records}/{id}")).ok_or(DnsError::CloudflareNoId);
-    let entries = Vec::from_iter(found.iter().map(|(entry, _)| entry.clone()));
+    let entries: Vec<_> = found.iter().map(|(entry, _)| entry.clone()).collect();
     for (change, entry) in steps(&entries, update) {
         if change == Change::Add {
             let (kind, value) = entry.kind_and_value();

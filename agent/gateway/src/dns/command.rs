@@ -28,7 +28,8 @@ pub async fn list(program: &str, secret: &str, name: &str) -> Result<Vec<Entry>,
 pub async fn write(program: &str, secret: &str, name: &str, update: &Update) -> Result<(), DnsError> {
     for (change, entry) in steps(&list(program, secret, name).await?, update) {
         let action = if change == Change::Add { "add" } else { "remove" };
-        let ((kind, value), ttl) = (entry.kind_and_value(), update.ttl_seconds.to_string());
+        let (kind, value) = entry.kind_and_value();
+        let ttl = update.ttl_seconds.to_string();
         run(program, action, &[&format!("{name}."), kind, &value, &ttl], secret, Stdio::null()).await?;
     }
     Ok(())
@@ -95,7 +96,8 @@ mod tests {
     #[tokio::test]
     async fn the_program_gets_the_record_as_arguments_and_the_secret_as_input() {
         let dir = tempfile::tempdir().unwrap();
-        let (program, calls) = (dir.path().join("hook").display().to_string(), dir.path().join("calls"));
+        let program = dir.path().join("hook").display().to_string();
+        let calls = dir.path().join("calls");
         let script = format!("#!/bin/sh\necho \"$* $(cat)\" >>{}\n[ $1 = present ]", calls.display());
         // Another process writes it: a file that a forking test still has open could not be executed.
         let written = Command::new("sh").args(["-c", "echo \"$1\" >$0 && chmod +x $0", &program, &script]).status();

@@ -33,7 +33,8 @@ pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result
 
 /// The queries are signed too, since the key may select the server's view.
 pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry>, DnsError> {
-    let (own, mut found) = (name(host)?, Vec::new());
+    let own = name(host)?;
+    let mut found = Vec::new();
     for kind in [RecordType::A, RecordType::AAAA, RecordType::TXT] {
         let mut query = Message::query();
         query.add_query(Query::query(own.clone(), kind));
@@ -65,7 +66,8 @@ pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -
 /// One message, which the server applies as a whole (section 3.7), and only if the name has exactly the addresses
 /// `present` and no alias (sections 2.4.2 and 2.4.3).
 fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<IpAddr>) -> Result<Message, DnsError> {
-    let (own, mut message) = (name(host)?, Message::query());
+    let own = name(host)?;
+    let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
     message.add_zone(Query::query(name(zone.name)?, RecordType::SOA));
     let record = |class, ttl, data| {
@@ -73,7 +75,7 @@ fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<
         record.dns_class = class;
         record
     };
-    let present = Vec::from_iter(present.iter().copied().map(RData::from));
+    let present: Vec<_> = present.iter().copied().map(RData::from).collect();
     for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
         if present.iter().all(|data| data.record_type() != kind) {
             message.add_pre_requisite(record(DNSClass::NONE, 0, RData::Update0(kind)));
@@ -99,7 +101,9 @@ fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<
 
 fn check_update(answer: &Message, server: &str, zone: &str, kinds: &'static str) -> Result<(), DnsError> {
     let code = answer.metadata.response_code;
-    let (server, zone, text) = (server.to_owned(), zone.to_owned(), code.to_string());
+    let server = server.to_owned();
+    let zone = zone.to_owned();
+    let text = code.to_string();
     Err(match code {
         ResponseCode::NoError => return Ok(()),
         ResponseCode::YXRRSet | ResponseCode::NXRRSet => DnsError::UpdateConflict { server, zone, code: text },

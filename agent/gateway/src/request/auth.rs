@@ -70,7 +70,8 @@ async fn verify(users: &Users, credentials: &str) -> Result<bool, LocalResponse>
     // An unknown name takes as long as a known one.
     let hash = own.or_else(|| users.0.values().next()).ok_or(LocalResponse::Unauthorized)?.clone();
     let _place = WAITING.try_acquire().map_err(|_| LocalResponse::TooMany)?;
-    let (turn, password) = (HASHING.acquire().await, password.to_owned());
+    let turn = HASHING.acquire().await;
+    let password = password.to_owned();
     let is_right = skep_io::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
     Ok(is_right.unwrap_or(false) && own.is_some())
 }
@@ -94,9 +95,10 @@ fn matches(hash: &PasswordHash, password: &[u8]) -> bool {
 /// Apache's variant of md5crypt, which `htpasswd` writes by default.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
     let md5 = |parts: &[&[u8]]| -> [u8; 16] { parts.iter().fold(Md5::new(), Md5::chain_update).finalize().into() };
-    let filler = Vec::from_iter(md5(&[password, salt, password]).into_iter().cycle().take(password.len()));
+    let filler: Vec<_> =
+        md5(&[password, salt, password]).into_iter().cycle().take(password.len()).into_iter().collect();
     let lengths = std::iter::successors(Some(password.len()), |n| Some(n >> 1)).take_while(|n| *n > 0);
-    let bits = Vec::from_iter(lengths.map(|n| if n & 1 == 1 { 0 } else { password[0] }));
+    let bits: Vec<_> = lengths.map(|n| if n & 1 == 1 { 0 } else { password[0] }).into_iter().collect();
     let mut state = md5(&[password, b"$apr1$", salt, &filler, &bits]);
     for round in 0..1000 {
         let (first, last) = if round % 2 == 1 { (password, &state[..]) } else { (&state[..], password) };

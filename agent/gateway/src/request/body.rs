@@ -55,7 +55,8 @@ enum Content {
 
 impl Upload {
     pub fn new(body: Incoming, client: &Arc<Client>, route: &Route, limit: Option<u64>) -> Self {
-        let (left, may_pause) = (limit.unwrap_or(u64::MAX), route.protocol == TaskProtocol::H2c);
+        let left = limit.unwrap_or(u64::MAX);
+        let may_pause = route.protocol == TaskProtocol::H2c;
         Self(
             (!body.is_end_stream())
                 .then(|| Box::new(Uploading { body, client: Arc::clone(client), left, may_pause, is_stalled: false })),

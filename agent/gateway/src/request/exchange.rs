@@ -53,8 +53,11 @@ impl Exchange {
         client.activity.open.fetch_add(1, Relaxed);
         client.activity.progress.fetch_add(1, Relaxed);
         let (target, is_canary, has_failed, retries, bytes, status, line) = Default::default();
-        let (client, began, stage) = (Arc::clone(client), Instant::now(), Stage::Local);
-        let (has_grpc_error, is_tallied) = (false, false);
+        let client = Arc::clone(client);
+        let began = Instant::now();
+        let stage = Stage::Local;
+        let has_grpc_error = false;
+        let is_tallied = false;
         Self {
             client,
             began,
@@ -74,7 +77,9 @@ impl Exchange {
 
     /// Without the query, which may have tokens.
     pub fn log(&mut self, head: &Parts, client: IpAddr, host: &str) {
-        let (time, method, path) = (jiff::Timestamp::now().to_string(), head.method.as_str(), head.uri.path());
+        let time = jiff::Timestamp::now().to_string();
+        let method = head.method.as_str();
+        let path = head.uri.path();
         self.line = Some(json!({"time": time, "client": client, "method": method, "host": host, "path": path}));
     }
 
@@ -130,7 +135,9 @@ impl Exchange {
         let mut values = target.counters.values();
         values.streams = values.streams.saturating_add_signed(streams);
         values.counts.bytes += self.bytes;
-        if let Some((status, latency)) = self.status.filter(|_| self.stage != Stage::Stream) {
+        if let Some((status, latency)) = self.status
+            && self.stage != Stage::Stream
+        {
             values.counts.count(if self.has_grpc_error { 500 } else { status.as_u16() }, latency);
             values.counts.retries += self.retries;
             if let (Some(path), true) = (&self.path, latency >= SLOW) {

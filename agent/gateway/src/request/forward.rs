@@ -50,8 +50,8 @@ pub async fn send(
         let copy = is_repeatable.then(|| (request.method().clone(), request.uri().clone(), request.headers().clone()));
         let may_repeat = is_repeatable && exchange.retries + 1 < MAX_SENDS;
         let sent = {
-            let (mut sent, mut seen) =
-                (std::pin::pin!(lease.send(request)), exchange.client.activity.progress.load(Relaxed));
+            let mut sent = std::pin::pin!(lease.send(request));
+            let mut seen = exchange.client.activity.progress.load(Relaxed);
             let mut waited = Duration::ZERO;
             loop {
                 let period = options.timeout.saturating_sub(waited).min(socket::CHECK);
@@ -88,7 +88,8 @@ pub async fn send(
         request = match (error.as_mut().and_then(TrySendError::take_message), copy) {
             (Some(unsent), _) if exchange.began.elapsed() < options.hold.max(Duration::from_secs(1)) => unsent,
             (_, Some(copy)) if may_repeat => {
-                (exchange.retries, exchange.has_failed) = (exchange.retries + 1, true);
+                exchange.retries = exchange.retries + 1;
+                exchange.has_failed = true;
                 let mut again = Request::new(Upload::default());
                 (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = copy;
                 again
@@ -106,7 +107,8 @@ async fn acquire(
     mark: Option<u64>,
     is_repeatable: bool,
 ) -> Result<Lease, LocalResponse> {
-    let (mut held, mut now) = (None, exchange.began);
+    let mut held = None;
+    let mut now = exchange.began;
     if exchange.retries > 0 || target.passwords.is_some() || target.route.filters.is_some() {
         now = Instant::now();
     }
@@ -128,7 +130,8 @@ async fn acquire(
             if !exchange.has_failed {
                 exchange.is_canary = *is_canary;
             }
-            let (port, logins) = ((target.route.port, target.route.protocol), exchange.client.logins.get());
+            let port = (target.route.port, target.route.protocol);
+            let logins = exchange.client.logins.get();
             let earlier = if *is_canary { None } else { target.earlier_port };
             if let Some(lease) = Arc::clone(task).lease(port, earlier, is_repeatable, logins, now).await {
                 return Ok(lease);

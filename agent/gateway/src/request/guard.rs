@@ -29,7 +29,8 @@ pub fn check(gateway: &Gateway, table: &Table, selection: &Selection, head: &Par
         }
     }
     let route = &rule.first().route;
-    let (filters, target) = (route.filters.as_deref(), head.uri.path_and_query().map_or("/", |target| target.as_str()));
+    let filters = route.filters.as_deref();
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
     let needs_https = !origin.is_https && rule.routes().any(|route| route.redirects_http && route.tls != Tls::None);
     // A browser learns HSTS only over HTTPS, from the host itself.
     let is_https_first =

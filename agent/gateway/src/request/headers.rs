@@ -36,7 +36,8 @@ pub fn origin(client: &Client, settings: &NodeGateway, headers: &HeaderMap) -> O
             headers.get_all(&FORWARDED_FOR).iter().rev().flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
         for hop in hops.map(str::trim).filter(|hop| !hop.is_empty()) {
             let address = parse_hop(hop);
-            (origin.address, origin.is_unknown) = (address.unwrap_or(origin.address), address.is_none());
+            origin.address = address.unwrap_or(origin.address);
+            origin.is_unknown = address.is_none();
             if origin.is_unknown || !settings.trusted_proxies.iter().any(|proxies| proxies.contains(&origin.address)) {
                 break;
             }
@@ -134,7 +135,7 @@ pub fn to_task(
     allow_upgrade(headers, upgrade);
     // RFC 9113 section 8.2.3.
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
-        let crumbs = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
+        let crumbs: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         headers.insert(COOKIE, HeaderValue::from_bytes(&crumbs.join(&b"; "[..])).expect("it is made of valid values"));
     }
     // After the removals, because `Connection` may name any of these.
@@ -151,8 +152,10 @@ pub fn to_task(
     }
     if protocol == TaskProtocol::H2c {
         let mut parts = std::mem::take(&mut head.uri).into_parts();
-        (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Authority::try_from(host.as_bytes()).ok());
-        (head.uri, head.version) = (Uri::from_parts(parts).unwrap_or_default(), Version::HTTP_2);
+        parts.scheme = Some(Scheme::HTTP);
+        parts.authority = Authority::try_from(host.as_bytes()).ok();
+        head.uri = Uri::from_parts(parts).unwrap_or_default();
+        head.version = Version::HTTP_2;
         headers.remove(HOST);
         headers.insert(TE, HeaderValue::from_static("trailers"));
     } else {
@@ -165,7 +168,8 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
     // A task's HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
     let upgrades = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     // They describe no content (RFC 9110 sections 8.6 and 15.4.5).
     if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status) {
         headers.remove(CONTENT_LENGTH);

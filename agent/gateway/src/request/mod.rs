@@ -103,7 +103,8 @@ async fn pass_on(
             }
         };
     }
-    let (first, max_body) = (rule.first(), rule.routes().filter_map(|route| route.max_body).min());
+    let first = rule.first();
+    let max_body = rule.routes().filter_map(|route| route.max_body).min();
     if max_body.is_some_and(|most| body.size_hint().lower() > most) {
         return LocalResponse::TooLarge.into_response(exchange);
     }
@@ -208,7 +209,8 @@ fn select(
     }
     if let Cow::Owned(path) = path {
         // Escapes stay as they were written where that changes nothing (RFC 9110 section 7.7): a signature may cover them.
-        let (written, route) = (head.uri.path(), &rule.first().route);
+        let written = head.uri.path();
+        let route = &rule.first().route;
         let is_kept = !path::has_dot_segment(written) && is_same(written) && written.starts_with(&route.path);
         if !is_kept {
             head.uri = with_path(&head.uri, &path).ok_or(LocalResponse::Invalid)?;

@@ -83,7 +83,7 @@ impl Builder {
             }
         }
         request.endpoints.iter().for_each(|endpoint| _ = self.put_task(endpoint));
-        let removed = Vec::from_iter(request.removed_endpoints.iter().filter_map(|task| self.remove_task(*task)));
+        let removed: Vec<_> = request.removed_endpoints.iter().filter_map(|task| self.remove_task(*task)).collect();
 
         let (hosts, services) = std::mem::take(&mut self.touched);
         services.into_iter().for_each(|id| self.publish(id));
@@ -135,8 +135,8 @@ impl Builder {
 
     /// Makes a complete request remove what it does not name.
     fn add_removals(&self, request: &mut GatewayRequest) {
-        let (mut services, mut hosts) =
-            (BTreeSet::from_iter(self.services.keys()), BTreeSet::from_iter(self.certificates.keys()));
+        let mut services: BTreeSet<_> = self.services.keys().into_iter().collect();
+        let mut hosts: BTreeSet<_> = self.certificates.keys().into_iter().collect();
         for change in &request.changes {
             if let GatewayChange::PutService(service) = change {
                 services.remove(&service.id);
@@ -146,7 +146,7 @@ impl Builder {
         }
         request.changes.extend(services.into_iter().map(|id| GatewayChange::RemoveService(*id)));
         request.changes.extend(hosts.into_iter().map(|host| GatewayChange::RemoveCertificate(host.clone())));
-        let named = BTreeSet::from_iter(request.endpoints.iter().map(|endpoint| endpoint.task));
+        let named: BTreeSet<_> = request.endpoints.iter().map(|endpoint| endpoint.task).collect();
         request.removed_endpoints.extend(self.owners.keys().filter(|task| !named.contains(task)));
     }
 
@@ -172,16 +172,19 @@ impl Builder {
             .chain(&closed)
             .map(|address| (Route::new(address.clone()), true));
         // A thousand routes may use one secret.
-        let (mut passwords, mut certificates) = (BTreeMap::new(), BTreeMap::new());
-        let ports =
-            BTreeMap::from_iter(orders.iter().flat_map(|orders| &orders.backends).map(|list| (&list.route, list.port)));
+        let mut passwords = BTreeMap::new();
+        let mut certificates = BTreeMap::new();
+        let ports: BTreeMap<_, _> =
+            orders.iter().flat_map(|orders| &orders.backends).map(|list| (&list.route, list.port)).collect();
         service.listed.retain(|address, _| ports.contains_key(address));
         for (mut route, is_reserved) in routes.chain(reserved) {
             let mut backend = &service.backend;
             if let Some(port) = ports.get(&route.address()) {
                 (route.port, backend) = (*port, &*service.listed.entry(route.address()).or_default());
             }
-            let (address, host, users) = (route.address(), route.host.clone(), &route.basic_auth);
+            let address = route.address();
+            let host = route.host.clone();
+            let users = &route.basic_auth;
             let read_users = || (!users.is_empty()).then(|| Arc::new(Passwords::new(secret(users))));
             let load = || match &route.tls {
                 Tls::Secret { chain, key } => {
@@ -216,7 +219,9 @@ impl Builder {
     }
 
     fn put_task(&mut self, endpoint: &EndpointView) -> Option<()> {
-        let (id, owner, address) = (endpoint.task, endpoint.service?, endpoint.mesh?);
+        let id = endpoint.task;
+        let owner = endpoint.service?;
+        let address = endpoint.mesh?;
         let tasks = &mut self.services.entry(owner).or_default().tasks;
         // One that returns has its requests in flight still.
         let known = tasks.remove(&id).map(|(task, _)| task).or_else(|| self.withdrawn.remove(&id));
@@ -255,8 +260,8 @@ impl Builder {
     /// A pod is the same task as for its own service, so that its stop waits for these requests too.
     fn publish_list(&self, backend: &Backend, name: &str, list: &RouteBackends) {
         let before = backend.members.load_full();
-        let before =
-            BTreeMap::from_iter(before.stable.iter().filter(|task| !task.is_withdrawn()).map(|task| (task.id, task)));
+        let before: BTreeMap<_, _> =
+            before.stable.iter().filter(|task| !task.is_withdrawn()).map(|task| (task.id, task)).collect();
         let task = |&RouteBackend { task: id, address }: &RouteBackend| {
             let offered = self.owners.get(&id).and_then(|owner| Some(&self.services.get(owner)?.tasks.get(&id)?.0));
             let known = offered.or(before.get(&id).copied()).filter(|task| task.address == address);
@@ -288,8 +293,8 @@ impl Builder {
             thumbprint: managed.map(|managed| managed.thumbprint.clone()).unwrap_or_default(),
             ..Host::default()
         };
-        for same in Vec::from_iter(targets).chunk_by(|((a, _), _), ((b, _), _)| a == b) {
-            let mut targets = Vec::from_iter(same.iter().map(|(_, target)| Arc::clone(target)));
+        for same in targets.into_iter().collect::<Vec<_>>().chunk_by(|((a, _), _), ((b, _), _)| a == b) {
+            let mut targets: Vec<_> = same.iter().map(|(_, target)| Arc::clone(target)).collect();
             targets.sort_by_key(|target| (target.is_reserved, target.route.weight.is_some()));
             targets.truncate(targets.iter().filter(|target| !target.is_reserved).count().max(1));
             host.add(Rule { targets });

@@ -39,9 +39,14 @@ impl Counters {
         }
         values.change_in_flight(0, Instant::now());
         let Values { counts, stable, canary, busy, in_flight, held, streams, .. } = &mut *values;
-        let (counts, stable, canary) = (std::mem::take(counts), std::mem::take(stable), std::mem::take(canary));
-        let (route, busy, in_flight, held, streams) =
-            (route.to_owned(), std::mem::take(busy), *in_flight, *held, *streams);
+        let counts = std::mem::take(counts);
+        let stable = std::mem::take(stable);
+        let canary = std::mem::take(canary);
+        let route = route.to_owned();
+        let busy = std::mem::take(busy);
+        let in_flight = *in_flight;
+        let held = *held;
+        let streams = *streams;
         Some(RouteUsage { service, route, counts, span, busy, in_flight, held, streams, stable, canary, release })
     }
 }
@@ -50,6 +55,7 @@ impl Values {
     pub fn change_in_flight(&mut self, by: i32, now: Instant) {
         let before = self.at.unwrap_or(now);
         self.busy += now.saturating_duration_since(before) * self.in_flight;
-        (self.at, self.in_flight) = (Some(now.max(before)), self.in_flight.saturating_add_signed(by));
+        self.at = Some(now.max(before));
+        self.in_flight = self.in_flight.saturating_add_signed(by);
     }
 }

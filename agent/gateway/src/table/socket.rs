@@ -76,7 +76,7 @@ impl Socket {
         let was_silent = self.is_silent.swap(is_silent, Relaxed);
         if is_silent {
             let task = self.task.upgrade().filter(|task| !task.is_withdrawn());
-            if let Some(task) = task.as_ref().filter(|_| !was_silent) {
+            if !was_silent && let Some(task) = task.as_ref() {
                 task.avoid_silent();
             }
             if task.is_none() || self.silence.checks >= LOST_AFTER {

@@ -121,7 +121,8 @@ impl Task {
         if let Some(mut own) = logins.and_then(|logins| logins.take(lease.task.id, port))
             && own.becomes_ready().await
         {
-            (lease.sender, lease.logins) = (Some(own), logins.cloned());
+            lease.sender = Some(own);
+            lease.logins = logins.cloned();
             return Some(lease);
         }
         lease.sender = lease.task.take_idle(port, is_repeatable, now);

@@ -11,7 +11,8 @@ async fn canary() -> (Node, TcpListener) {
     let mut node = Node::new();
     node.route(1, "http://a", "").canary = Some(CanaryShare { began: Timestamp(1), percent: 100 });
     let endpoint = node.offer(1, 1);
-    (endpoint.serving, endpoint.is_canary) = (false, true);
+    endpoint.serving = false;
+    endpoint.is_canary = true;
     node.apply().await;
     let listener = node.listen(1).await;
     (node, listener)

@@ -45,7 +45,8 @@ async fn a_login_of_a_connection_stays_with_its_client_and_ends_with_it() {
     for task in 1..=3 {
         let closed = closed.clone();
         let serve = move |mut stream: BufReader<TcpStream>| {
-            let (closed, mut status) = (closed.clone(), 401);
+            let closed = closed.clone();
+            let mut status = 401;
             async move {
                 while let Some(head) = read_head(&mut stream).await {
                     if head.contains("Authorization: ") {
@@ -61,7 +62,8 @@ async fn a_login_of_a_connection_stays_with_its_client_and_ends_with_it() {
     }
     node.apply().await;
     for scheme in ["NTLM", "negotiate"] {
-        let (mut own, mut stranger) = (connect(&node).await, connect(&node).await);
+        let mut own = connect(&node).await;
+        let mut stranger = connect(&node).await;
         assert_eq!(status(&ask(&mut own, "GET", &format!("Authorization: {scheme} TlRM\r\n")).await), 200);
         for method in ["GET", "POST"].repeat(10) {
             assert_eq!(status(&ask(&mut stranger, method, "").await), 401);

@@ -41,7 +41,8 @@ async fn no_post_fails_while_tasks_daemons_and_gateways_are_replaced() {
     node.route(1, "http://a", "");
     let mut task = node.start(1, 1).await;
     node.apply().await;
-    let (answered, stop) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
+    let answered = Arc::new(AtomicU64::new(0));
+    let stop = CancellationToken::new();
     let mut clients = JoinSet::from_iter((0..8).map(|_| post(node.ports[0], Arc::clone(&answered), stop.clone())));
     for round in 2..=20 {
         let before = answered.load(Relaxed);
@@ -88,7 +89,8 @@ async fn only_an_idempotent_request_is_repeated() {
     node.route(1, "http://a", "");
     node.offer(1, 1);
     node.apply().await;
-    let (listener, seen) = (node.listen(1).await, Arc::new(AtomicU64::new(0)));
+    let listener = node.listen(1).await;
+    let seen = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&seen);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -107,7 +109,8 @@ async fn a_websocket_outlives_its_gateway_and_holds_back_no_stop() {
     node.route(1, "http://a", "");
     node.offer(1, 1);
     node.apply().await;
-    let (listener, mut outer) = (node.listen(1).await, TcpStream::connect(("127.0.0.1", node.ports[0])).await.unwrap());
+    let listener = node.listen(1).await;
+    let mut outer = TcpStream::connect(("127.0.0.1", node.ports[0])).await.unwrap();
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n\r\n";
     outer.write_all(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}").as_bytes()).await.unwrap();
     let mut inner = listener.accept().await.unwrap().0;

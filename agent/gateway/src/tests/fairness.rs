@@ -62,7 +62,7 @@ async fn parallel_requests_with_one_password_all_pass() {
     node.start(1, 1).await;
     node.apply().await;
     let answers = join_all((0..100).map(|_| node.get("a", "/", "Authorization: Basic bXlOYW1lOm15UGFzc3dvcmQ=\r\n")));
-    assert_eq!(Vec::from_iter(answers.await.iter().map(|answer| outcome(answer))), [1; 100]);
+    assert_eq!(answers.await.iter().map(|answer| outcome(answer)).collect::<Vec<_>>(), [1; 100]);
 }
 
 #[tokio::test]
@@ -70,7 +70,8 @@ async fn a_client_that_reads_after_its_upload_gets_the_early_answer() {
     const SIZE: usize = 20 << 20;
     let mut node = Node::new();
     node.serve(1, "http://a", "max-body=1k").await;
-    let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", node.ports[0])).await.unwrap(), String::new());
+    let mut stream = TcpStream::connect(("127.0.0.1", node.ports[0])).await.unwrap();
+    let mut answer = String::new();
     stream.write_all(format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {SIZE}\r\n\r\n").as_bytes()).await.unwrap();
     stream.write_all(&vec![0; SIZE]).await.unwrap();
     stream.read_to_string(&mut answer).await.unwrap();

@@ -23,7 +23,8 @@ async fn hsts_is_sent_only_over_https_and_also_with_a_refusal() {
     let mut node = Node::new();
     node.set(|settings| settings.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()]);
     node.serve(1, "http://a", "hsts=8760h hsts-subdomains=true allow=192.0.2.1").await;
-    let (plain, secure) = (node.get("a", "/", "").await, node.get("a", "/", "X-Forwarded-Proto: https\r\n").await);
+    let plain = node.get("a", "/", "").await;
+    let secure = node.get("a", "/", "X-Forwarded-Proto: https\r\n").await;
     assert_eq!(header(&plain, "strict-transport-security"), [""; 0]);
     assert_eq!(header(&secure, "strict-transport-security"), ["max-age=31536000; includeSubDomains"]);
     assert_eq!(status(&secure), 403);
@@ -44,7 +45,8 @@ async fn cors_answers_preflights_before_the_guards_and_replaces_the_headers_of_t
         let headers = answer.lines().filter_map(|line| line.split_once(": "));
         let lines = headers.map(|(name, value)| format!("{}: {value}", name.to_lowercase()));
         let lines = lines.filter(|line| line.starts_with("access-control-") || line.starts_with("vary"));
-        let mut lines = Vec::from_iter(lines.map(|line| line.trim_start_matches("access-control-").to_owned()));
+        let mut lines: Vec<_> =
+            lines.map(|line| line.trim_start_matches("access-control-").to_owned()).into_iter().collect();
         lines.sort_unstable();
         (status(answer), lines.join("|"))
     };
@@ -108,7 +110,8 @@ async fn fetch(node: &Node, path: &str, accepted: &str) -> Response<Incoming> {
 
 #[tokio::test]
 async fn only_text_that_may_be_transformed_is_compressed() {
-    let (mut node, page) = (Node::new(), Bytes::from(String::from_iter((0..100_000).map(|line| format!("{line}\n")))));
+    let mut node = Node::new();
+    let page = Bytes::from((0..100_000).map(|line| format!("{line}\n")).collect::<String>());
     node.route(1, "http://a", "compress=true");
     let whole = page.clone();
     let answer = move |request: Request<Incoming>| {
@@ -129,7 +132,8 @@ async fn only_text_that_may_be_transformed_is_compressed() {
         let (head, body) = fetch(&node, "/", coding).await.into_parts();
         let found = ["content-encoding", "vary", "etag"].map(|name| head.headers[name].to_str().unwrap());
         assert_eq!(found, [coding, "Accept-Encoding", &format!("\"1-skep-{coding}\"")]);
-        let (body, mut plain) = (body.collect().await.unwrap().to_bytes(), Vec::new());
+        let body = body.collect().await.unwrap().to_bytes();
+        let mut plain = Vec::new();
         match coding {
             "gzip" => drop(flate2::read::GzDecoder::new(&*body).read_to_end(&mut plain).unwrap()),
             _ => plain = zstd::decode_all(&*body).unwrap(),
@@ -156,8 +160,8 @@ async fn a_streamed_page_is_not_held_back_and_a_broken_one_stays_broken() {
     };
     let task = node.start_with(1, 1, answer).await;
     node.apply().await;
-    let (mut body, mut decoder) =
-        (fetch(&node, "/", "gzip").await.into_body(), flate2::write::GzDecoder::new(Vec::new()));
+    let mut body = fetch(&node, "/", "gzip").await.into_body();
+    let mut decoder = flate2::write::GzDecoder::new(Vec::new());
     while decoder.get_ref() != b"first" {
         decoder.write_all(&body.frame().await.unwrap().unwrap().into_data().unwrap()).unwrap();
         decoder.flush().unwrap();

@@ -59,7 +59,7 @@ async fn the_service_sees_the_request_as_it_was_routed_and_names_the_user() {
         ("content-length", &[]),
         ("remote-user", &[]),
     ] {
-        assert_eq!(Vec::from_iter(asked.get_all(name)), expected, "{name}");
+        assert_eq!(asked.get_all(name).into_iter().collect::<Vec<_>>(), expected, "{name}");
     }
 }
 

@@ -59,9 +59,12 @@ fn free_port() -> u16 {
 
 impl Node {
     fn new() -> Self {
-        let (dir, reserved) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let reserved = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let ports = [free_port(), free_port(), reserved.local_addr().unwrap().port()];
-        let (client, orders, view) = (client(&dir, "first"), GatewayOrders::default(), NetworkView::default());
+        let client = client(&dir, "first");
+        let orders = GatewayOrders::default();
+        let view = NetworkView::default();
         let mut node = Self { dir, client, orders, view, ports, _reserved: reserved };
         node.set(|_| {});
         node
@@ -164,7 +167,8 @@ impl Node {
 
 /// All that the gateway sends until it closes the connection.
 async fn send(port: u16, request: impl AsRef<[u8]>) -> String {
-    let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", port)).await.unwrap(), Vec::new());
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let mut answer = Vec::new();
     _ = stream.write_all(request.as_ref()).await;
     _ = stream.read_to_end(&mut answer).await;
     String::from_utf8(answer).unwrap()
@@ -178,7 +182,7 @@ async fn echo(task: u8, request: Request<Incoming>) -> Result<Response<Full<Byte
     }
     let headers = head.headers.iter().map(|(name, value)| format!("> {name}: {}\n", value.to_str().unwrap()));
     let first = format!("task {task}: {} {} {:?}, {body} bytes\n", head.method, head.uri, head.version);
-    Ok(Response::new(Full::from(first + &String::from_iter(headers))))
+    Ok(Response::new(Full::from(first + &headers.into_iter().collect::<String>())))
 }
 
 fn status(answer: &str) -> u16 {

@@ -9,7 +9,8 @@ use super::*;
 fn certificate(host: &str, thumbprint: &str) -> GatewayChange {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let pem = Confidential(made.cert.pem() + &made.signing_key.serialize_pem());
-    let (host, thumbprint) = (host.into(), thumbprint.into());
+    let host = host.into();
+    let thumbprint = thumbprint.into();
     GatewayChange::PutCertificate(Arc::new(HostCertificate { host, pem, thumbprint, digest: None }))
 }
 
@@ -107,7 +108,10 @@ async fn only_trusted_proxies_name_the_client() {
     let answer = node.get("a", "/app", "X-Forwarded-User: ann\r\nX-Forwarded-Proto: wss, http\r\n").await;
     ["user: ann\n", "proto: https\n"].iter().for_each(|part| assert_has(&answer, part));
 
-    node.set(|settings| (settings.trusted_proxies, settings.proxy_protocol) = (trusted(), true));
+    node.set(|settings| {
+        settings.trusted_proxies = trusted();
+        settings.proxy_protocol = true;
+    });
     node.apply().await;
     let request = b"GET /app HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     let second = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x07\x7f\0\0\x01\xdc\x04\0\x50";
@@ -181,10 +185,12 @@ async fn a_canary_gets_its_share_and_is_counted_apart() {
     node.start(1, 1).await;
     node.start(1, 2).await;
     let endpoint = node.offer(1, 2);
-    (endpoint.serving, endpoint.is_canary) = (false, true);
+    endpoint.serving = false;
+    endpoint.is_canary = true;
     node.route(1, "http://a", "").canary = Some(CanaryShare { began: Timestamp(7), percent: 20 });
     node.apply().await;
-    let (mut seen, mut counted) = (0, (0, 0));
+    let mut seen = 0;
+    let mut counted = (0, 0);
     for _ in 0..1000 {
         seen += u64::from(outcome(&node.get("a", "/", "").await) == 2);
     }
@@ -214,7 +220,8 @@ async fn http2_over_tls_reaches_tasks_of_both_versions() {
     let mut config =
         builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols.push(b"h2".into());
-    let (connector, port) = (tokio_rustls::TlsConnector::from(Arc::new(config)), node.ports[1]);
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let port = node.ports[1];
     let connect = async |name: &'static str| {
         connector.connect(name.try_into().unwrap(), TcpStream::connect(("127.0.0.1", port)).await.unwrap()).await
     };

@@ -18,10 +18,12 @@ struct Host(Arc<Mutex<Vec<OwnedFd>>>);
 impl Host {
     /// Returns a node that has a pooled connection to the task, which has just become deaf.
     async fn cut_off(options: &str) -> (Node, Self) {
-        let (mut node, host) = (Node::new(), Self::default());
+        let mut node = Node::new();
+        let host = Self::default();
         node.route(1, "http://a", options);
         node.offer(1, 1);
-        let (listener, sockets) = (node.listen(1).await, host.clone());
+        let listener = node.listen(1).await;
+        let sockets = host.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 sockets.0.lock().push(stream.as_fd().try_clone_to_owned().unwrap());

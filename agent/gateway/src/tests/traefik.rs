@@ -56,10 +56,12 @@ fn cases() -> Vec<Case> {
 fn exchange(cases: &[Case]) -> (String, String) {
     let part = |name: &str, default: &str| {
         let text = cases.iter().find(|case| case.part == name).map_or(default, |case| case.text);
-        let many = String::from_iter((0..120).map(|number| format!("X-{number}: 1|")));
+        let many: String = (0..120).map(|number| format!("X-{number}: 1|")).collect();
         text.replace("MANY", &many).replace("LONG", &"x".repeat(8000)).replace('|', "\r\n")
     };
-    let (method, path, version) = (part("method", "GET"), part("path", "/x"), part("version", "HTTP/1.1"));
+    let method = part("method", "GET");
+    let path = part("path", "/x");
+    let version = part("version", "HTTP/1.1");
     let request =
         format!("{method} {path} {version}\r\n{}{}{}", part("host", "Host: a|"), part("header", ""), part("body", "|"));
     let answer = format!(
@@ -91,7 +93,9 @@ async fn read(stream: &mut BufReader<TcpStream>, has_body: bool) -> Option<Messa
         stream.read_until(b'\n', &mut bytes).await.ok().filter(|count| *count > 0)?;
         Some(String::from_utf8_lossy(&bytes).trim_end_matches("\r\n").to_owned())
     }
-    let (first_line, mut headers, mut body) = (line(stream).await?, Vec::new(), Vec::new());
+    let first_line = line(stream).await?;
+    let mut headers = Vec::new();
+    let mut body = Vec::new();
     while let Some(header) = line(stream).await.filter(|line| !line.is_empty()) {
         headers.push(header);
     }
@@ -122,10 +126,13 @@ async fn read(stream: &mut BufReader<TcpStream>, has_body: bool) -> Option<Messa
 
 impl Tasks {
     async fn start(node: &mut Node) -> Self {
-        let ((answer, set), (seen, requests)) = (watch::channel(String::new()), mpsc::channel(16));
+        let (answer, set) = watch::channel(String::new());
+        let (seen, requests) = mpsc::channel(16);
         for task in [1, 2] {
             node.offer(task, task);
-            let (listener, set, seen) = (node.listen(task).await, set.clone(), seen.clone());
+            let listener = node.listen(task).await;
+            let set = set.clone();
+            let seen = seen.clone();
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     let mut stream = BufReader::new(stream);
@@ -147,7 +154,8 @@ impl Tasks {
         let (request, answer) = exchange(cases);
         self.answer.send_replace(answer);
         let Ok(stream) = TcpStream::connect(("127.0.0.1", port)).await else { return (None, None) };
-        let (mut stream, has_body) = (BufReader::new(stream), !request.starts_with("HEAD"));
+        let mut stream = BufReader::new(stream);
+        let has_body = !request.starts_with("HEAD");
         _ = stream.write_all(request.as_bytes()).await;
         let mut answer = read(&mut stream, has_body).await;
         while answer.as_ref().is_some_and(|answer| answer.first_line == "100") {
@@ -180,7 +188,9 @@ fn start_traefik(node: &Node, port: u16) -> tokio::process::Child {
 #[tokio::test]
 #[ignore = "needs Traefik"]
 async fn the_gateway_differs_from_traefik_only_as_the_manual_says() {
-    let (mut node, port, cases) = (Node::new(), free_port(), cases());
+    let mut node = Node::new();
+    let port = free_port();
+    let cases = cases();
     node.route(1, "http://a", "");
     node.route(2, "http://a/api", "");
     let mut tasks = Tasks::start(&mut node).await;
@@ -205,7 +215,8 @@ async fn the_gateway_differs_from_traefik_only_as_the_manual_says() {
     combinations.retain(|chosen| is_comparable(chosen));
     let mut faults = Vec::new();
     for chosen in cases.iter().map(|case| vec![*case]).chain(combinations) {
-        let (ours, theirs) = (tasks.observe(node.ports[0], &chosen).await, tasks.observe(port, &chosen).await);
+        let ours = tasks.observe(node.ports[0], &chosen).await;
+        let theirs = tasks.observe(port, &chosen).await;
         if (ours == theirs) != chosen.iter().all(|case| case.row.is_empty()) {
             faults.push(format!(
                 "{chosen:?}\n   skep: {:.900}\nTraefik: {:.900}",
@@ -217,7 +228,8 @@ async fn the_gateway_differs_from_traefik_only_as_the_manual_says() {
     assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults[..faults.len().min(10)].join("\n\n"));
 
     let table = MANUAL.split("\n## ").find(|part| part.starts_with("What differs from Traefik")).unwrap();
-    let rows = BTreeSet::from_iter(table.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0)));
+    let rows: BTreeSet<_> =
+        table.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0)).collect();
     let named = cases.iter().map(|case| case.row).filter(|row| !row.is_empty());
     assert_eq!(rows, named.chain(["added-headers", "http-1.0"]).collect());
 }

@@ -25,7 +25,8 @@ impl Bare {
         let hub = hub.file_name().unwrap().to_str().unwrap();
         let tag = hub.strip_suffix("-hub").unwrap();
         let [one, two, task] = ["bare1", "bare2", "bare-task"].map(|name| format!("{tag}-{name}"));
-        let (own, other) = (Ipv4Addr::new(10, 99, 0, 21), Ipv4Addr::new(10, 99, 0, 22));
+        let own = Ipv4Addr::new(10, 99, 0, 21);
+        let other = Ipv4Addr::new(10, 99, 0, 22);
         run(&format!("ip netns add {task} && ip -n {task} link set lo up"));
         for (number, name, address, there) in [(1, &one, own, other), (2, &two, other, own)] {
             let peer = 3 - number;

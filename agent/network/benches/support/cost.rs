@@ -28,7 +28,8 @@ pub fn send(to: &str, count: u32) {
 /// this machine, so that the sender's CPU does all of this before the call returns. `None` without perf(1) or without
 /// hardware counters.
 pub fn instructions(from: &Path, to: &str) -> Option<f64> {
-    let (few, many) = (2_000, 10_000);
+    let few = 2_000;
+    let many = 10_000;
     let counts: Option<Vec<f64>> = [few, many].map(|count| counted(from, to, count)).into_iter().collect();
     counts.map(|counts| (counts[1] - counts[0]) / f64::from(many - few))
 }

@@ -33,7 +33,8 @@ pub fn measure(from: &Path, to: &Path, address: &str, streams: u32, seconds: u32
         line.clear();
         assert!(std::io::BufRead::read_line(&mut output, &mut line).unwrap() > 0, "iperf3 does not listen");
     }
-    let (streams, seconds) = (streams.to_string(), seconds.to_string());
+    let streams = streams.to_string();
+    let seconds = seconds.to_string();
     let client = Command::new("nsenter")
         .args([&inside(from), "iperf3", "-c", address, "-P", &streams, "-t", &seconds, "-f", "m"])
         .output()
@@ -68,7 +69,8 @@ pub fn device_cpu() -> f64 {
         // field ends with the name.
         let (name, rest) = stat.split_once(')')?;
         let mut fields = rest.split_whitespace().skip(11);
-        let (user, system): (f64, f64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let user: f64 = fields.next()?.parse().ok()?;
+        let system: f64 = fields.next()?.parse().ok()?;
         name.contains("(wg-").then_some((user + system) / 100.0)
     };
     fs::read_dir("/proc/self/task").unwrap().filter_map(used).sum()

@@ -15,12 +15,14 @@ use super::zone::{Zone, ZoneKey, Zones};
 /// Handles the bytes as a query on both paths and both transports, and as the reply of an external server. The name
 /// `web` has 40 addresses of each family.
 pub fn exercise_message(bytes: &[u8]) {
-    let (order, mut zone) = ([ZoneKey::Bridge("back".into())], Zone::new("back"));
+    let order = [ZoneKey::Bridge("back".into())];
+    let mut zone = Zone::new("back");
     for last in 0..40 {
         zone.add("web", Ipv4Addr::new(10, 0, 0, last));
         zone.add("web", Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last.into()));
     }
-    let (zones, mut rng) = (Zones::from([(order[0].clone(), zone)]), SmallRng::seed_from_u64(1));
+    let zones = Zones::from([(order[0].clone(), zone)]);
+    let mut rng = SmallRng::seed_from_u64(1);
     for transport in [Transport::Udp, Transport::Tcp] {
         if let Some(question) = Question::read(bytes) {
             question.answer((&order, &zones), transport, &mut rng, &mut Vec::new(), &mut Vec::new());

@@ -47,7 +47,9 @@ impl<'a> Question<'a> {
         if first & !0x01 != 0 || second & !0x30 != 0 || additional > 1 {
             return None;
         }
-        let (mut name, mut length, mut at) = ([0; MAX_NAME], 0, HEADER);
+        let mut name = [0; MAX_NAME];
+        let mut length = 0;
+        let mut at = HEADER;
         loop {
             let label = match usize::from(*packet.get(at)?) {
                 0 => break,

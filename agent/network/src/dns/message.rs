@@ -183,7 +183,8 @@ impl Request {
     /// The same query about another name, with its packet.
     pub fn about(&self, target: &str) -> Option<(Self, Vec<u8>)> {
         let mut message = self.message(ResponseCode::NoError);
-        (message.metadata.message_type, message.metadata.recursion_available) = (MessageType::Query, false);
+        message.metadata.message_type = MessageType::Query;
+        message.metadata.recursion_available = false;
         message.queries[0].name = absolute(target)?;
         let packet = message.to_vec().ok()?;
         let Parsed::Request(request) = parse(&packet) else { return None };

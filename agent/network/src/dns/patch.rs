@@ -73,7 +73,9 @@ mod tests {
 
     #[test]
     fn a_patch_adds_and_removes_addresses_and_may_be_applied_twice() {
-        let (one, two, six) = ("10.0.1.1".parse().unwrap(), "10.0.1.2".parse().unwrap(), "fd00::2".parse().unwrap());
+        let one = "10.0.1.1".parse().unwrap();
+        let two = "10.0.1.2".parse().unwrap();
+        let six = "fd00::2".parse().unwrap();
         let mut zones = Zones::new();
         let patch = NamePatch { known: true, gone: Vec::new(), new: vec![two, one, six, one] };
         there("back", "web", patch).apply(&mut zones);

@@ -70,7 +70,8 @@ pub fn open(ports: Option<DnsPorts>) -> io::Result<(OwnedFd, OwnedFd)> {
 impl Sockets {
     /// Registers open sockets with the current runtime.
     pub fn new(udp: OwnedFd, tcp: OwnedFd) -> io::Result<Self> {
-        let (udp, tcp) = (UdpSocket::from(udp), std::net::TcpListener::from(tcp));
+        let udp = UdpSocket::from(udp);
+        let tcp = std::net::TcpListener::from(tcp);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let udp = datagrams::watch(udp, Interest::READABLE)?;
@@ -211,7 +212,8 @@ struct Scratch<'a> {
 impl Shared {
     /// Answers a packet. Appends the reply to `reply`.
     fn next(&self, packet: &[u8], transport: Transport, scratch: &mut Scratch<'_>, reply: &mut Vec<u8>) -> Next {
-        let (settings, zones) = (self.settings.borrow(), self.zones.borrow());
+        let settings = self.settings.borrow();
+        let zones = self.zones.borrow();
         let known = (&settings.zones[..], &**zones);
         if let Some(question) = Question::read(packet)
             && question.answer(known, transport, scratch.rng, &mut scratch.addresses, reply)
@@ -286,7 +288,8 @@ async fn serve_udp(shared: Arc<Shared>) {
 /// so that thousands of idle sandboxes use no memory for them.
 fn answer_datagrams(shared: &Arc<Shared>, rng: &mut SmallRng) -> bool {
     let mut scratch = Scratch { rng, addresses: Vec::new() };
-    let (mut inbox, mut outbox) = (Inbox::new(MAX_QUESTION), Outbox::default());
+    let mut inbox = Inbox::new(MAX_QUESTION);
+    let mut outbox = Outbox::default();
     let udp = &shared.sockets.udp;
     for _ in 0..MAX_BATCHES {
         let received = udp.try_io(Interest::READABLE, |udp| match inbox.receive(udp.as_fd())? {
@@ -304,7 +307,8 @@ fn answer_datagrams(shared: &Arc<Shared>, rng: &mut SmallRng) -> bool {
                         outbox.push(client);
                     }
                     Ok(permit) => {
-                        let (task, packet) = (shared.clone(), packet.to_vec());
+                        let task = shared.clone();
+                        let packet = packet.to_vec();
                         let forward = async move {
                             let reply = task.forward(&request, &packet, Transport::Udp).await;
                             task.send(&reply, client).await;

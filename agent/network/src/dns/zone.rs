@@ -75,7 +75,8 @@ impl Zone {
         if name.is_empty() {
             return;
         }
-        let (name, address) = (name.to_ascii_lowercase(), address.into());
+        let name = name.to_ascii_lowercase();
+        let address = address.into();
         self.set(&name, &NamePatch { known: true, gone: Vec::new(), new: vec![address] });
         self.pointers.entry(address).or_insert_with(|| name.into());
     }

@@ -109,7 +109,8 @@ impl DnsProbe {
             Transport::Udp => ("UDP", self.ports.udp),
             Transport::Tcp => ("TCP", self.ports.tcp),
         };
-        let (name, received) = (&self.name, self.received.text());
+        let name = &self.name;
+        let received = self.received.text();
         let asked =
             format!("{name} asked by {protocol} at 127.0.0.11:53 is {received} instead of {}", self.wanted.text());
         match (fault, &self.own) {
@@ -187,7 +188,9 @@ mod tests {
 
     fn asked(wanted: Reply, received: Reply, own: Option<Reply>) -> DnsProbe {
         let ports = DnsPorts { udp: 40001, tcp: 40002 };
-        let (sandbox, name, transport) = ("a".into(), "web".into(), Transport::Udp);
+        let sandbox = "a".into();
+        let name = "web".into();
+        let transport = Transport::Udp;
         DnsProbe { sandbox, name, transport, ports, wanted, received, own }
     }
 

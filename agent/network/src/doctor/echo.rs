@@ -235,7 +235,8 @@ fn packet6(from: Ipv6Addr, to: Ipv6Addr, size: u32, id: u16, sequence: u16) -> V
     let mut out = vec![0u8; size];
     out[0] = 0x60;
     out[4..6].copy_from_slice(&length.to_be_bytes());
-    (out[6], out[7]) = (ICMPV6, 64);
+    out[6] = ICMPV6;
+    out[7] = 64;
     out[8..24].copy_from_slice(&from.octets());
     out[24..40].copy_from_slice(&to.octets());
     out[40] = REQUEST6;
@@ -286,7 +287,8 @@ fn read6(message: &[u8], from: Ipv6Addr) -> Option<Received> {
     match *message.first()? {
         REPLY6 => Some(Received::Reply { from: from.into(), id: word(message, 4)?, sequence: word(message, 6)? }),
         TOO_BIG6 => {
-            let (high, low) = (word(message, 4)?, word(message, 6)?);
+            let high = word(message, 4)?;
+            let low = word(message, 6)?;
             let ours = message.get(8..)?;
             let to = Ipv6Addr::from(<[u8; 16]>::try_from(ours.get(24..40)?).ok()?);
             (*ours.get(6)? == ICMPV6 && *ours.get(40)? == REQUEST6).then_some(())?;
@@ -338,7 +340,8 @@ mod tests {
 
         let request = packet(PEER, 60, 9, 4);
         let mut error = packet(Ipv4Addr::LOCALHOST, 28, 0, 0);
-        (error[20], error[21]) = (UNREACHABLE, TOO_BIG);
+        error[20] = UNREACHABLE;
+        error[21] = TOO_BIG;
         error[26..28].copy_from_slice(&1400u16.to_be_bytes());
         error.extend_from_slice(&request[..28]);
         assert_eq!(read(&error), Some(Received::TooBig { to: PEER.into(), id: 9, sequence: 4, limit: 1400 }));
@@ -360,19 +363,24 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn arbitrary_packets_never_panic(
-            mut bytes in proptest::collection::vec(any::<u8>(), 0..120),
-            shape in any::<bool>(),
-        ) {
-            if shape && bytes.len() > 22 {
-                (bytes[0], bytes[9], bytes[20], bytes[21]) = (0x45, ICMP, UNREACHABLE, TOO_BIG);
+            #[test]
+            fn arbitrary_packets_never_panic(
+                mut bytes in proptest::collection::vec(any::<u8>(), 0..120),
+                shape in any::<bool>(),
+            ) {
+                if shape && bytes.len() > 22 {
+                    bytes[0] = 0x45;
+    bytes[9] = ICMP;
+    bytes[20] = UNREACHABLE;
+    bytes[21] = TOO_BIG;
+                }
+                let _ = read(&bytes);
+                if shape && bytes.len() > 50 {
+                    bytes[0] = TOO_BIG6;
+    bytes[14] = ICMPV6;
+    bytes[48] = REQUEST6;
+                }
+                let _ = read6(&bytes, PEER6);
             }
-            let _ = read(&bytes);
-            if shape && bytes.len() > 50 {
-                (bytes[0], bytes[14], bytes[48]) = (TOO_BIG6, ICMPV6, REQUEST6);
-            }
-            let _ = read6(&bytes, PEER6);
         }
-    }
 }

@@ -91,7 +91,8 @@ pub fn judge(seen: &PeerProbe) -> Vec<Check> {
 }
 
 fn over_ipv6(seen: &PeerProbe, ipv6_path: &Ipv6Path) -> Check {
-    let (address, of) = (ipv6_path.address, ipv6_path.small.asked);
+    let address = ipv6_path.address;
+    let of = ipv6_path.small.asked;
     let back = ipv6_path.small.times.len();
     let why = |echo: &Echo| echo.refused.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
     if ipv6_path.small.is_silent() && !ipv6_path.in_use {
@@ -137,7 +138,8 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
     };
     let bytes = format!("{handshake}, {} bytes received, {} sent{heard}", link.received, link.sent);
     if times.is_empty() {
-        let (port, address) = (endpoint.port(), seen.underlay);
+        let port = endpoint.port();
+        let address = seen.underlay;
         let reason = seen.tunnel.refused.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
         if seen.tunnel.refused.is_some() && !seen.outside.is_silent() {
             let text = format!("this node cannot send through the tunnel{reason}, but can send outside it; {bytes}");

@@ -55,7 +55,7 @@ impl Paths {
 
     /// The suspects that have waited longest.
     pub fn suspects(&self) -> BTreeSet<NodeId> {
-        let mut all = Vec::from_iter(self.suspects.iter().map(|(peer, suspect)| (suspect.last, *peer)));
+        let mut all: Vec<_> = self.suspects.iter().map(|(peer, suspect)| (suspect.last, *peer)).collect();
         all.sort_unstable();
         all.into_iter().take(PER_ROUND).map(|(_, peer)| peer).collect()
     }
@@ -109,7 +109,8 @@ mod tests {
 
     /// The problems after probes of one peer, ten seconds apart.
     fn after(probes: &[Probe]) -> Vec<String> {
-        let (mut paths, start) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let start = Instant::now();
         for (probe, number) in probes.iter().zip(0..) {
             paths.record(NodeId(1), *probe, start + Duration::from_secs(10) * number);
         }
@@ -133,7 +134,9 @@ mod tests {
 
     #[test]
     fn rounds_reach_each_of_a_thousand_dead_peers_and_stay_small() {
-        let (mut paths, peers, mut probed) = (Paths::default(), (0..1000).map(NodeId).collect(), BTreeSet::new());
+        let mut paths = Paths::default();
+        let peers = (0..1000).map(NodeId).collect();
+        let mut probed = BTreeSet::new();
         for _ in 0..334 {
             let round = &paths.next_round(NodeId(500), &peers) | &paths.suspects();
             assert!(round.len() <= 6);

@@ -35,7 +35,8 @@ pub fn sockets(protocol: &'static str, table: &str) -> Vec<Socket> {
 pub fn socket(protocol: &'static str, line: &str) -> Option<Socket> {
     let mut fields = line.split_whitespace();
     let (address, port) = fields.nth(1)?.rsplit_once(':')?;
-    let (address, port) = (read_address(address)?, u16::from_str_radix(port, 16).ok()?);
+    let address = read_address(address)?;
+    let port = u16::from_str_radix(port, 16).ok()?;
     // `TCP_LISTEN`; a UDP socket that is not connected has the state `TCP_CLOSE`.
     let state = fields.nth(1)?;
     let listens = if protocol == "tcp" { state == "0A" } else { state == "07" };

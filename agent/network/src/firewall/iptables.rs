@@ -239,7 +239,9 @@ impl Filter {
 /// Translates a rule about incoming packets into one about connections to published ports, which compares the address
 /// and port that the client used. Empty if a condition of the rule cannot be translated.
 fn for_published(words: &[String]) -> Vec<String> {
-    let (mut conditions, mut ports, mut not) = (String::new(), Vec::new(), "");
+    let mut conditions = String::new();
+    let mut ports = Vec::new();
+    let mut not = "";
     let mut words = words.iter().map(String::as_str);
     while let Some(word) = words.next() {
         if word == "!" {
@@ -269,11 +271,17 @@ fn for_published(words: &[String]) -> Vec<String> {
 
 /// Splits a rule as printed by iptables. Quoted words may contain spaces, and backslashes escape quotes.
 fn words(text: &str) -> Vec<String> {
-    let (mut found, mut word, mut quoted, mut any) = (Vec::new(), String::new(), false, false);
+    let mut found = Vec::new();
+    let mut word = String::new();
+    let mut quoted = false;
+    let mut any = false;
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         match letter {
-            '"' => (quoted, any) = (!quoted, true),
+            '"' => {
+                quoted = !quoted;
+                any = true;
+            }
             '\\' => word.extend(letters.next()),
             ' ' if !quoted => {
                 if any || !word.is_empty() {

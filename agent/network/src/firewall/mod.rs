@@ -183,7 +183,8 @@ fn update_firewalld(netns: &Netns, link: &str, open: bool) -> Result<(), String>
 
 /// `call` is a method of firewalld's zones, its signature and its arguments.
 fn call_firewalld(netns: &Netns, call: &[&str]) -> Result<String, String> {
-    let (path, interface) = ("/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone");
+    let path = "/org/fedoraproject/FirewallD1";
+    let interface = "org.fedoraproject.FirewallD1.zone";
     let timeout = format!("--timeout={LOCK_TIMEOUT}");
     let arguments = [&[&timeout, "call", "org.fedoraproject.FirewallD1", path, interface], call].concat();
     run(netns, &["busctl"], &arguments, "").map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -108,7 +108,10 @@ impl Inner {
             if !change.peers.is_empty() {
                 peers = state.last_known.set_peers(view, state.identity.node);
             }
-            (state.view, state.backends, state.vips, state.pods) = (view.clone(), backends, vips, pods);
+            state.view = view.clone();
+            state.backends = backends;
+            state.vips = vips;
+            state.pods = pods;
             state.last_known.ingress = ingress;
         });
         // Concurrently: a name server that does not answer must not delay the rules.
@@ -122,10 +125,14 @@ impl Inner {
             }
         };
         let index = self.state().last_known.index;
-        if let Some(index) = index.filter(|_| !change.peers.is_empty()) {
+        if !change.peers.is_empty()
+            && let Some(index) = index
+        {
             result = result.and(self.sync_tunnel(index, view).await);
         }
-        let (inner, views, on) = (self.clone(), (before.clone(), view.clone()), networks.clone());
+        let inner = self.clone();
+        let views = (before.clone(), view.clone());
+        let on = networks.clone();
         result = result.and(blocking(move || inner.update_switches(&views.0, &views.1, &on)).await);
         // A policy may name pods of any namespace.
         let has_pods = |id: &&NetworkId| plan::pods::is_for_pods(view, **id) || plan::pods::is_for_pods(before, **id);
@@ -165,7 +172,8 @@ impl Inner {
             {
                 result = result.and(updated.unwrap_or(Err(NetworkError::Stopped)));
             }
-            let (inner, changed) = (self.clone(), changed.clone());
+            let inner = self.clone();
+            let changed = changed.clone();
             updates.spawn_blocking(move || match live.as_mut() {
                 Some(sandbox) => sandbox.update_rules(&inner, &record, &changed),
                 None => Ok(()),
@@ -215,7 +223,8 @@ impl Inner {
 
     /// Updates the changed peers and published ports in the node's namespace.
     fn update_node(&self, peers: &PeerChange, ports: &plan::ingress::Changed) -> Result<(), NetworkError> {
-        let (names, last_known) = (self.config.names(), self.state().last_known.clone());
+        let names = self.config.names();
+        let last_known = self.state().last_known.clone();
         last_known.write(&self.config.state_dir.join("node.record"))?;
         if !peers.is_empty() && !self.node.lock().update_peers(&names, &self.netns, peers)? {
             return self.sync_node();
@@ -258,14 +267,18 @@ impl Inner {
             (state.view.clone(), state.vips.clone(), udp_ports(state.last_known.ingress.keys()), keep)
         };
         let backends = Backends::of(&view);
-        let (mut vips, pods) = (plan::vip::vips(&view, &backends, &known), plan::pods::Pods::of(&view, &backends));
+        let mut vips = plan::vip::vips(&view, &backends, &known);
+        let pods = plan::pods::Pods::of(&view, &backends);
         let infra = self.state().infra;
         pods.add_vips(&mut vips, &known, &view, infra);
         let opened = udp_ports(last_known.ingress.keys()).difference(&udp_before).copied().collect();
         let change = Change::between(&before, &view);
         self.set_view(|state| {
             state.withdraw(&change);
-            (state.view, state.backends, state.vips, state.pods) = (view.clone(), backends, vips, pods);
+            state.view = view.clone();
+            state.backends = backends;
+            state.vips = vips;
+            state.pods = pods;
             state.last_known = last_known;
         });
         let withdrawn = self.withdraw_names();
@@ -286,7 +299,8 @@ impl Inner {
         let inner = self.clone();
         let switches = blocking(move || inner.sync_switches()).await;
         let mut names = self.remove_stale_sandboxes().await;
-        let (mut sandboxes, mut batch) = (Ok(()), Vec::new());
+        let mut sandboxes = Ok(());
+        let mut batch = Vec::new();
         for (id, cell) in self.live.all() {
             if self.is_busy(&id) {
                 self.update_later(id, cell);
@@ -449,7 +463,8 @@ impl Inner {
 /// Whether only the way to this node depends on it. Managers are behind the address of the Kubernetes API, and a node that
 /// is reached over IPv6 may lower the MTU of all networks.
 fn is_ordinary(peer: &Peer, own: &NodeIdentity) -> bool {
-    let (here, there) = (own.underlay(), Underlay::of(&peer.data_path));
+    let here = own.underlay();
+    let there = Underlay::of(&peer.data_path);
     let lowers_mtu = here.v4.is_some() && here.reaches(&there).is_some_and(|address| address.is_ipv6());
     Some(peer.node) != own.node && !peer.serves_api && !lowers_mtu
 }

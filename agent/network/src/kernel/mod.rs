@@ -250,7 +250,8 @@ impl NodeNetwork {
     /// # Cancel safety
     /// The removal continues.
     pub async fn delete_sandbox(&self, id: &SandboxId) -> Result<(), NetworkError> {
-        let (inner, id) = (self.inner.clone(), id.clone());
+        let inner = self.inner.clone();
+        let id = id.clone();
         skep_io::task::spawn(async move { inner.delete_sandbox(&id).await }).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
@@ -281,7 +282,8 @@ impl NodeNetwork {
 
     /// All sandboxes, ordered by id.
     pub async fn sandboxes(&self) -> Vec<Sandbox> {
-        let (live, resolv_conf) = (self.inner.live.all(), state::node_resolv_conf());
+        let live = self.inner.live.all();
+        let resolv_conf = state::node_resolv_conf();
         let mut found = Vec::new();
         for (id, cell) in live {
             // Waits for a sandbox that is being created.
@@ -341,7 +343,8 @@ impl NodeNetwork {
 
     /// Changes how an existing bridge treats its containers. Its link name and MTU stay the same.
     pub async fn change_bridge(&self, name: &str, options: BridgeOptions) -> Result<(), NetworkError> {
-        let (inner, name) = (self.inner.clone(), name.to_owned());
+        let inner = self.inner.clone();
+        let name = name.to_owned();
         blocking(move || inner.with_local_networks(|| inner.change_bridge(&name, &options))).await
     }
 
@@ -350,7 +353,8 @@ impl NodeNetwork {
     /// # Errors
     /// [`NetworkError::Bridge`] for the default bridge, and while sandboxes are attached.
     pub async fn remove_bridge(&self, name: &str) -> Result<(), NetworkError> {
-        let (inner, name) = (self.inner.clone(), name.to_owned());
+        let inner = self.inner.clone();
+        let name = name.to_owned();
         blocking(move || inner.with_local_networks(|| inner.remove_bridge(&name))).await?;
         self.inner.publish_zones().await;
         Ok(())
@@ -391,7 +395,8 @@ impl NodeNetwork {
     /// The first failure; the remaining steps are still tried.
     pub async fn clear(&self) -> Result<(), NetworkError> {
         let ids: Vec<SandboxId> = self.inner.state().records.keys().cloned().collect();
-        let (mut result, mut removing) = (Ok(()), JoinSet::new());
+        let mut result = Ok(());
+        let mut removing = JoinSet::new();
         for id in ids {
             let inner = self.inner.clone();
             removing.spawn(async move { inner.delete_sandbox(&id).await });

@@ -205,7 +205,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.record");
         assert_eq!(LastKnownCluster::read(&path), LastKnownCluster::default());
-        let (v4, v6) = (Some(Ipv4Addr::new(192, 0, 2, 1)), Some("2001:db8::1".parse().unwrap()));
+        let v4 = Some(Ipv4Addr::new(192, 0, 2, 1));
+        let v6 = Some("2001:db8::1".parse().unwrap());
         let all = LastKnownCluster {
             index: Some(7),
             underlay: Underlay { v4, v6 },
@@ -229,7 +230,7 @@ mod tests {
         assert_eq!((read.underlay.v6, read.ipv4_only, read.mesh), (v6, BTreeSet::new(), MeshTransport::default()));
         all.write(&path).unwrap();
         let (earlier, _) = record::read_with::<PersistedV4, PersistedV6>(&path).unwrap();
-        assert_eq!(Vec::from_iter(earlier.ingress.keys().map(|port| port.1)), [80, 81]);
+        assert_eq!(earlier.ingress.keys().map(|port| port.1).into_iter().collect::<Vec<_>>(), [80, 81]);
         let old =
             PersistedV4 { index: Some(7), underlay: v4, peers: [(2, v4.unwrap())].into(), ..PersistedV4::default() };
         record::write(&path, &old).unwrap();

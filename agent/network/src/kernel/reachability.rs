@@ -38,7 +38,8 @@ impl Inner {
     /// Filters a view for this node. Logs nodes that have become unreachable.
     pub(super) fn filter_view(&self, full: Arc<NetworkView>) -> Arc<NetworkView> {
         let mut state = self.state();
-        let (from, before) = (state.local_node(), state.reachability.unreachable());
+        let from = state.local_node();
+        let before = state.reachability.unreachable();
         let view = state.reachability.filter(full, from);
         let now = state.reachability.unreachable();
         drop(state);

@@ -102,7 +102,8 @@ type Found = (BTreeMap<SandboxId, Record>, BTreeMap<SandboxId, LiveCell>);
 
 /// Sandboxes with both a record and a namespace. After a reboot only the records are left.
 fn sandboxes(config: &Config) -> Result<Found, NetworkError> {
-    let (mut records, mut live) = (BTreeMap::new(), BTreeMap::new());
+    let mut records = BTreeMap::new();
+    let mut live = BTreeMap::new();
     let folder = config.sandbox_dir();
     for name in file_names(&folder)? {
         let Some(id) = name.strip_suffix(".record").and_then(SandboxId::new) else { continue };

@@ -95,7 +95,9 @@ impl Switch {
         let mut inside = Rtnl::open(&netns).step("open rtnetlink")?;
         inside.send(Requests::new().add_bridge(BRIDGE, None, path.mtu, 0)).step("make a bridge")?;
         let bridge = inside.index_of(BRIDGE).step("read a link")?.ok_or_else(gone)?;
-        let (entries, ports, vxlan) = (BTreeSet::new(), BTreeMap::new(), 0);
+        let entries = BTreeSet::new();
+        let ports = BTreeMap::new();
+        let vxlan = 0;
         let has_ipv6 = network.subnets.iter().any(|subnet| matches!(subnet.subnet, IpNet::V6(_)));
         let ipv6 = has_ipv6 && sysctl::has_ipv6(node);
         let listener = ChangeListener::default();
@@ -189,7 +191,8 @@ impl Switch {
         let mut inside = Rtnl::open(&netns).step("open rtnetlink")?;
         let links = inside.links().step("read links")?;
         let find = |name: &str| links.iter().find(|link| link.name == name).ok_or_else(gone);
-        let (bridge, vxlan) = (find(BRIDGE)?, find(VXLAN)?);
+        let bridge = find(BRIDGE)?;
+        let vxlan = find(VXLAN)?;
         let (local, port) = vxlan.vxlan.ok_or_else(gone)?;
         let entries = inside.neighbours(vxlan.index).step("read neighbours")?.into_iter().collect();
         let mut leftovers = Requests::new();
@@ -259,7 +262,8 @@ impl Switch {
         let mut inside = Rtnl::open(&self.netns).step("open rtnetlink")?;
         let links = inside.links().step("read links")?;
         let find = |index: u32| links.iter().find(|link| link.index == index);
-        let (bridge, vxlan) = (find(self.bridge).ok_or_else(gone)?, find(self.vxlan).ok_or_else(gone)?);
+        let bridge = find(self.bridge).ok_or_else(gone)?;
+        let vxlan = find(self.vxlan).ok_or_else(gone)?;
         let mut requests = Requests::new();
         for link in [bridge, vxlan].into_iter().filter(|link| !link.up) {
             requests.set_up(link.index);

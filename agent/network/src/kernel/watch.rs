@@ -204,9 +204,12 @@ impl Inner {
         let are_rules_ours = |mut node: MutexGuard<'_, Node>| node.is_last_change_ours(&self.netns);
         // While another task changes the rules, that change may not be ours.
         let rules = changes.rules && !self.node.try_lock().is_some_and(are_rules_ours);
-        (changed.node, changed.is_partial) = (changes.links || rules || all, false);
+        changed.node = changes.links || rules || all;
+        changed.is_partial = false;
         for (id, cell) in self.switches.all() {
-            changed.switches.extend(all.then_some(id));
+            if all {
+                changed.switches.push(id);
+            }
             let Some(mut switch) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
@@ -218,7 +221,9 @@ impl Inner {
             subscription.attach(&mut switch.listener);
         }
         for (id, cell) in self.live.all() {
-            changed.sandboxes.extend(all.then(|| id.clone()));
+            if all {
+                changed.sandboxes.push(id.clone());
+            }
             let Ok(mut live) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
@@ -247,7 +252,8 @@ impl Inner {
             });
             result = result.and(synced.await);
         }
-        let (inner, switches) = (self.clone(), changed.switches.clone());
+        let inner = self.clone();
+        let switches = changed.switches.clone();
         result = result.and(blocking(move || inner.restore_switches(&switches)).await);
         if changed.node || changed.links || !changed.switches.is_empty() {
             result = result.and(self.restore_links(left).await);

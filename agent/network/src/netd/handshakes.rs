@@ -24,7 +24,7 @@ pub struct Handshakes {
 impl Handshakes {
     /// The addresses of those among `peers` that need one. `before` is `None` for a new link or key.
     pub fn due(&mut self, before: Option<&[TunnelPeer]>, peers: &[TunnelPeer], now: Instant) -> Vec<Ipv4Addr> {
-        let keys = |peers: &[TunnelPeer]| BTreeSet::from_iter(peers.iter().map(|peer| peer.key));
+        let keys = |peers: &[TunnelPeer]| peers.iter().map(|peer| peer.key).collect::<BTreeSet<_>>();
         let known = keys(before.unwrap_or_default());
         self.removed.retain(|_, at| now < *at + SESSION_LIFETIME);
         self.removed.extend(known.difference(&keys(peers)).map(|key| (*key, now)));
@@ -48,7 +48,9 @@ mod tests {
             endpoint: SocketAddr::from(([192, 0, 2, last], 51820)),
             address: Ipv4Addr::new(100, 127, 192, last),
         };
-        let (all, start, mut handshakes) = (Vec::from_iter((0..200).map(peer)), Instant::now(), Handshakes::default());
+        let all: Vec<_> = (0..200).map(peer).collect();
+        let start = Instant::now();
+        let mut handshakes = Handshakes::default();
         let mut due = |before: Option<usize>, now: usize, seconds| {
             let at = start + Duration::from_secs(seconds);
             handshakes.due(before.map(|count| &all[..count]), &all[..now], at).len()

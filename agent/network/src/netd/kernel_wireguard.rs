@@ -113,7 +113,8 @@ impl KernelDevice {
             update = update.add_peer(peer);
         }
         update.apply(&self.name, Backend::Kernel)?;
-        (self.set, self.key) = (wanted, Some(tunnel.key));
+        self.set = wanted;
+        self.key = Some(tunnel.key);
         Ok(())
     }
 

@@ -155,7 +155,8 @@ async fn accept(listener: UnixListener, server: mpsc::Sender<Command>, gone: Can
         };
         match accepted {
             Ok((stream, _)) => {
-                let (server, gone) = (server.clone(), gone.clone());
+                let server = server.clone();
+                let gone = gone.clone();
                 tasks.spawn(async move {
                     if let Err(error) = converse(stream, &server, &gone).await {
                         tracing::debug!(%error, "a control connection ended early");

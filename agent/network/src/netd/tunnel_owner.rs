@@ -73,7 +73,8 @@ impl TunnelOwner {
     pub fn put(&mut self, wanted: Tunnel) -> io::Result<TunnelStatus> {
         // Another port, address or MTU needs a new link; keys and peers can change on an existing one.
         let kept = self.open.take().filter(|open| {
-            let (a, b) = (&open.wanted, &wanted);
+            let a = &open.wanted;
+            let b = &wanted;
             (&a.link, a.listen, a.mtu, a.address, a.range) == (&b.link, b.listen, b.mtu, b.address, b.range)
                 && open.is_there()
         });

@@ -15,7 +15,8 @@ use super::requests::{Requests, family};
 impl Requests {
     /// Adds the address, or sets its remaining life.
     pub fn renew_floating(&mut self, index: u32, address: IpAddr, seconds: u32) -> &mut Self {
-        let (mut message, mut life) = (message(index, address), AddressCacheInfo::default());
+        let mut message = message(index, address);
+        let mut life = AddressCacheInfo::default();
         life.ifa_valid = seconds;
         message.attributes.push(AddressAttribute::CacheInfo(life));
         if address.is_ipv6() {

@@ -90,7 +90,8 @@ mod tests {
         };
         let options = InfoData::Vxlan(vec![local, InfoVxlan::Port(4790)]);
         let mut message = LinkMessage::default();
-        (message.header.index, message.header.flags) = (7, LinkFlags::Up);
+        message.header.index = 7;
+        message.header.flags = LinkFlags::Up;
         message.attributes = vec![
             LinkAttribute::Mtu(1370),
             LinkAttribute::Address(vec![2, 0, 0, 0, 0, 1]),
@@ -108,7 +109,9 @@ mod tests {
     #[test]
     fn a_link_is_read_as_the_library_writes_it_and_a_truncated_one_is_skipped() {
         for local in ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().unwrap()) {
-            let (name, kind, mac) = ("vx0".into(), "vxlan".into(), Some(Mac([2, 0, 0, 0, 0, 1])));
+            let name = "vx0".into();
+            let kind = "vxlan".into();
+            let mac = Some(Mac([2, 0, 0, 0, 0, 1]));
             let vxlan = Some((local, 4790));
             let link = Link {
                 index: 7,

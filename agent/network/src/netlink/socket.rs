@@ -210,7 +210,10 @@ fn read_route(message: &RouteMessage) -> Option<Route> {
         AddressFamily::Inet6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         _ => return None,
     };
-    let (mut to, mut gateway, mut link, mut table) = (any, None, None, message.header.table.into());
+    let mut to = any;
+    let mut gateway = None;
+    let mut link = None;
+    let mut table = message.header.table.into();
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(destination) => to = address(destination)?,

@@ -88,7 +88,8 @@ fn chains(table: &Table, held: &KernelRules<'_>, compare_rules: bool) -> Vec<Str
         let held = held.get(name).map(Vec::as_slice).unwrap_or_default();
         let wanted = &chain.rules;
         if wanted.len() != held.len() {
-            let (wanted, held) = (wanted.len(), held.len());
+            let wanted = wanted.len();
+            let held = held.len();
             return Some(format!("chain {name} of table {} has {held} rules instead of {wanted}", table.name));
         }
         let other = wanted.iter().zip(held).position(|(rule, held)| compare_rules && !is_held(rule, held))?;
@@ -103,7 +104,8 @@ fn is_held(rule: &Rule, held: &[u8]) -> bool {
     for expr in rule.exprs() {
         expr.encode(&mut wanted);
     }
-    let (wanted, held): (Vec<_>, Vec<_>) = (nlattr::iter(wanted.as_slice()).collect(), nlattr::iter(held).collect());
+    let wanted: Vec<_> = nlattr::iter(wanted.as_slice()).collect();
+    let held: Vec<_> = nlattr::iter(held).collect();
     wanted.len() == held.len() && wanted.iter().zip(&held).all(|((_, ours), (_, theirs))| is_within(ours, theirs))
 }
 

@@ -119,7 +119,8 @@ mod tests {
         let step = |before: &Table, key: u8, to: Option<&str>| {
             let mut patch = TablePatch::new(Family::Ipv4, "t");
             patch.element("map", vec![key], to.map(goto));
-            let (patch, mut after) = (patch.with_unused_chains(before), before.clone());
+            let patch = patch.with_unused_chains(before);
+            let mut after = before.clone();
             assert!(patch.apply_to(&mut after));
             after
         };

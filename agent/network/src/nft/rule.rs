@@ -109,7 +109,9 @@ impl Rule {
 
     /// The rule with each of the aligned blocks that make up a range of destination ports.
     pub fn destination_ports(&self, protocol: u8, ports: std::ops::RangeInclusive<u16>) -> Vec<Self> {
-        let (mut first, end, mut rules) = (u32::from(*ports.start()), u32::from(*ports.end()) + 1, Vec::new());
+        let mut first = u32::from(*ports.start());
+        let end = u32::from(*ports.end()) + 1;
+        let mut rules = Vec::new();
         while first < end {
             let size = 1u32 << first.trailing_zeros().min((end - first).ilog2());
             let low = |number: u32| number.to_be_bytes()[2..].to_vec();
@@ -182,12 +184,14 @@ impl Rule {
     }
 
     fn load_source(self, dreg: u32) -> Self {
-        let (offset, len) = (self.ip.source_offset(), self.ip.width());
+        let offset = self.ip.source_offset();
+        let len = self.ip.width();
         self.with([Expr::Payload { base: Base::Network, offset, len, dreg }])
     }
 
     fn load_destination(self, dreg: u32) -> Self {
-        let (offset, len) = (self.ip.destination_offset(), self.ip.width());
+        let offset = self.ip.destination_offset();
+        let len = self.ip.width();
         self.with([Expr::Payload { base: Base::Network, offset, len, dreg }])
     }
 
@@ -345,7 +349,8 @@ impl Rule {
 
     /// Changes the destination to a fixed address, with the rule's IP version, and port.
     pub fn dnat_to(self, address: IpAddr, port: u16) -> Self {
-        let (ip, after) = (self.ip, self.ip.registers());
+        let ip = self.ip;
+        let after = self.ip.registers();
         self.with([
             Expr::Immediate { dreg: 0, data: octets(address) },
             Expr::Immediate { dreg: after, data: port.to_be_bytes().to_vec() },
@@ -366,7 +371,8 @@ impl Rule {
 
     /// Gives the packet to a transparent socket.
     pub fn divert_to(self, address: IpAddr, port: u16) -> Self {
-        let (ip, after) = (self.ip, self.ip.registers());
+        let ip = self.ip;
+        let after = self.ip.registers();
         self.with([
             Expr::Immediate { dreg: 0, data: octets(address) },
             Expr::Immediate { dreg: after, data: port.to_be_bytes().to_vec() },
@@ -383,7 +389,8 @@ impl Rule {
     /// As [`Self::balance_by_destination`]; also changes the port to the one that `ports` contains for address,
     /// protocol and port.
     pub fn balance_by_destination_and_port(self, map: &str, ports: &str, below: u32) -> Self {
-        let (ip, after) = (self.ip, self.ip.registers());
+        let ip = self.ip;
+        let after = self.ip.registers();
         self.load_destination(0)
             .with([
                 Expr::Meta { key: Meta::L4Proto, dreg: after },

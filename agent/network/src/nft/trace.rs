@@ -67,7 +67,8 @@ impl Drop for Trace<'_> {
 
 /// Parses a trace message: the family, three unused bytes, then attributes (`enum nft_trace_attributes`).
 fn read(message: &[u8]) -> Option<Dropped> {
-    let (family, attrs) = (*message.first()?, message.get(4..)?);
+    let family = *message.first()?;
+    let attrs = message.get(4..)?;
     let text = |kind| Some(String::from_utf8_lossy(nlattr::find(attrs, kind)?).trim_end_matches('\0').to_owned());
     let number = |bytes: &[u8]| bytes.try_into().ok().map(u32::from_be_bytes);
     let rule = match number(nlattr::find(attrs, 4)?)? {

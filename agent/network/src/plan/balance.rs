@@ -115,7 +115,8 @@ mod tests {
 
     /// The share of each of `count` tasks in new connections.
     fn shares(count: usize) -> Vec<f64> {
-        let (mut shares, mut left) = (vec![0.0; count], 1.0);
+        let mut shares = vec![0.0; count];
+        let mut left = 1.0;
         for below in thresholds(size(count)) {
             let there = count.min(below as usize);
             let each = left / f64::from(below);

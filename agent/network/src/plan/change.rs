@@ -50,10 +50,10 @@ impl<'a> Change<'a> {
     fn add_owners(&mut self, views: [&NetworkView; 2]) {
         for view in views.into_iter().filter(|view| !view.namespaces.is_empty()) {
             let of_services = self.services.iter().filter_map(|id| Some(namespace_of(&view.services.get(id)?.name)));
-            let names = BTreeSet::from_iter(of_services.chain(self.namespaces.iter().map(String::as_str)));
+            let names: BTreeSet<_> = of_services.chain(self.namespaces.iter().map(String::as_str)).collect();
             let frontends =
                 names.into_iter().filter_map(|name| view.namespaces.get(name)).flat_map(|one| one.frontends());
-            let owners = BTreeSet::from_iter(frontends.map(|(_, frontend)| &frontend.owner));
+            let owners: BTreeSet<_> = frontends.map(|(_, frontend)| &frontend.owner).into_iter().collect();
             if !owners.is_empty() {
                 self.services.extend(view.services.values().filter(|one| owners.contains(&one.name)).map(|one| one.id));
             }
@@ -63,7 +63,7 @@ impl<'a> Change<'a> {
     /// The same, with the unchanged tasks of changed nodes among the changed tasks: the way to them may be another one.
     pub fn with_paths(before: &'a NetworkView, after: &'a NetworkView) -> Self {
         let mut change = Self::between(before, after);
-        let nodes = BTreeSet::from_iter(change.peers.iter().filter_map(|(old, new)| Some(old.or(*new)?.node)));
+        let nodes: BTreeSet<_> = change.peers.iter().filter_map(|(old, new)| Some(old.or(*new)?.node)).collect();
         if nodes.is_empty() {
             return change;
         }

@@ -295,7 +295,8 @@ pub(crate) mod tests {
 
     #[test]
     fn nodes_are_reached_over_ipv4_or_else_ipv6_and_the_link_listens_on_both_if_necessary() {
-        let (v4, v6) = (IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), "2001:db8::1".parse::<IpAddr>().unwrap());
+        let v4 = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+        let v6 = "2001:db8::1".parse::<IpAddr>().unwrap();
         let six = |index: u16| Peer {
             data_path: vec![IpAddr::V6(Ipv6Addr::from_bits(u128::from(index)))],
             ..peer(index, 3, None)

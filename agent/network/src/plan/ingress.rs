@@ -77,7 +77,7 @@ fn published(
     let has_ipv6 = |task: &EndpointView| view.peers.get(&task.node).is_none_or(|peer| !peer.ipv4_only);
     let reachable = backends.reachable(view, service);
     let serving = || reachable.iter().copied();
-    let own = Vec::from_iter(serving().filter_map(|task| Some((address(task.mesh)?, has_ipv6(task)))));
+    let own: Vec<_> = serving().filter_map(|task| Some((address(task.mesh)?, has_ipv6(task)))).collect();
     let name = &view.services[&service].name;
     let namespace = view.namespaces.get(namespace_of(name));
     let of_frontend = |(protocol, number, _): Port| {
@@ -89,14 +89,17 @@ fn published(
         let servers = servers
             .into_iter()
             .map(|(task, address)| (address, task.and_then(|id| view.endpoints.get(&id)).is_some_and(has_ipv6)));
-        Some((target, Vec::from_iter(servers)))
+        Some((target, servers.into_iter().collect::<Vec<_>>()))
     };
     let rules = |(port, target)| {
         let (target, servers) = of_frontend(port).unwrap_or_else(|| (target, own.clone()));
         let known = before.get(&port);
         let arrange = |ip| {
             let wanted = servers.iter().filter(|(_, has_ipv6)| ip == Ip::V4 || *has_ipv6).map(|(address, _)| *address);
-            balance::arrange(known.map_or(&[], |known| known.tasks_of(ip)), &BTreeSet::from_iter(wanted))
+            balance::arrange(
+                known.map_or(&[], |known| known.tasks_of(ip)),
+                &wanted.into_iter().collect::<BTreeSet<_>>(),
+            )
         };
         let published = Published { target, tasks: arrange(Ip::V4), twins: arrange(Ip::V6) };
         (port, known.filter(|known| ***known == published).cloned().unwrap_or_else(|| Arc::new(published)))

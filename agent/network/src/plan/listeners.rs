@@ -52,8 +52,8 @@ pub fn overlapping(listeners: &BTreeSet<Port>, (protocol, number, address): Port
 
 /// The published ports without the addresses on which programs listen.
 pub fn spare(mut ingress: Ingress, listeners: &BTreeSet<Port>) -> Ingress {
-    for port in Vec::from_iter(ingress.keys().copied()) {
-        let own = Vec::from_iter(overlapping(listeners, port));
+    for port in ingress.keys().copied().into_iter().collect::<Vec<_>>() {
+        let own: Vec<_> = overlapping(listeners, port).into_iter().collect();
         if own.iter().any(|own| own.2.is_none() || *own == port) {
             ingress.remove(&port);
         } else {
@@ -79,17 +79,22 @@ mod tests {
         let own = [tcp(22, ""), tcp(25, ""), tcp(53, "127.0.0.53"), tcp(80, "127.0.0.1"), tcp(81, "::1")];
         let left = spare(published.into_iter().map(|port| (port, Arc::clone(&tasks))).collect(), &own.into());
         assert_eq!(
-            Vec::from_iter(left.iter().map(|(port, to)| (*port, to.tasks.len()))),
+            left.iter().map(|(port, to)| (*port, to.tasks.len())).collect::<Vec<_>>(),
             [(tcp(53, ""), 1), (tcp(53, "127.0.0.53"), 0), (tcp(80, "192.0.2.1"), 1)]
         );
     }
 
     #[test]
     fn a_server_is_spared_at_once_and_reported_when_it_lasts() {
-        let (mut listeners, ssh, drawn) = (Listeners::default(), tcp(22, ""), (Protocol::Udp, 50_000, None));
+        let mut listeners = Listeners::default();
+        let ssh = tcp(22, "");
+        let drawn = (Protocol::Udp, 50_000, None);
         let mut check = |open: &[Port]| {
             listeners.observe(open.iter().copied().collect(), true);
-            (Vec::from_iter(listeners.contested([ssh, drawn].into_iter())), Vec::from_iter(listeners.stable()))
+            (
+                listeners.contested([ssh, drawn].into_iter()).into_iter().collect::<Vec<_>>(),
+                listeners.stable().into_iter().collect::<Vec<_>>(),
+            )
         };
         assert_eq!(check(&[]), (vec![], vec![]));
         assert_eq!(check(&[ssh, drawn]), (vec![ssh], vec![]));

@@ -117,10 +117,10 @@ pub struct PeerChange {
 
 impl PeerChange {
     pub fn between(before: MeshPeers<'_>, after: MeshPeers<'_>) -> Self {
-        let gone = Vec::from_iter(before.iter().filter(|peer| !after.contains(peer)));
+        let gone: Vec<_> = before.iter().filter(|peer| !after.contains(peer)).collect();
         // Nodes behind one router share an address, so those that stay put it back.
         let addresses = |peer: &MeshPeer| [peer.underlay.v4.map(IpAddr::V4), peer.underlay.v6.map(IpAddr::V6)];
-        let released = BTreeSet::from_iter(gone.iter().flat_map(addresses).flatten());
+        let released: BTreeSet<_> = gone.iter().flat_map(addresses).flatten().collect();
         let shares = |peer: &MeshPeer| addresses(peer).iter().flatten().any(|address| released.contains(address));
         Self { new: after.iter().filter(|peer| !before.contains(peer) || shares(peer)).collect(), gone }
     }

@@ -64,7 +64,8 @@ impl Reachability {
             (false, true) => Arc::new(self.filter_changes(&full)),
             (false, false) => Arc::new(self.exclusions.filter_all(&full)),
         };
-        (self.full, self.from) = (full, from);
+        self.full = full;
+        self.from = from;
         Arc::clone(&self.filtered)
     }
 
@@ -89,7 +90,8 @@ impl Reachability {
     }
 
     fn filter_changes(&self, full: &NetworkView) -> NetworkView {
-        let (peers, namespaces) = (full.peers.clone(), full.namespaces.clone());
+        let peers = full.peers.clone();
+        let namespaces = full.namespaces.clone();
         let mut filtered = NetworkView { peers, namespaces, ..NetworkView::clone(&self.filtered) };
         for item in self.full.services.diff(&full.services) {
             match item {
@@ -159,8 +161,8 @@ impl Exclusions {
     /// The filtered task; `None` if nothing is removed.
     fn endpoint(&self, full: &EndpointView) -> Option<EndpointView> {
         let ipv6 = !self.no_ipv6 && !self.ipv4_only.contains(&full.node);
-        let (unreachable, unreachable_plain) =
-            (self.unreachable.contains(&full.node), self.unreachable_plain.contains(&full.node));
+        let unreachable = self.unreachable.contains(&full.node);
+        let unreachable_plain = self.unreachable_plain.contains(&full.node);
         let reached =
             |network: &NetworkId| if self.plain.contains(network) { !unreachable_plain } else { !unreachable };
         let mut filtered = full.clone();

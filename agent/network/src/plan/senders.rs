@@ -61,7 +61,8 @@ pub fn add_sets(table: &mut Table, port: PortKey, senders: &[(Vec<u8>, Sender)])
     if !has_ipv6(senders) {
         return;
     }
-    let (mut v6, mut links) = (Set::of([key, Field::Ether, Field::Address6]), Set::of([key, Field::Ether]));
+    let mut v6 = Set::of([key, Field::Ether, Field::Address6]);
+    let mut links = Set::of([key, Field::Ether]);
     for (port, sender) in senders {
         let Some(address) = sender.v6 else { continue };
         v6.add(concat(&[port, &sender.mac.0, &octets(IpAddr::V6(address))]));

@@ -225,7 +225,8 @@ fn step(before: &NetworkView, after: &NetworkView) -> (Vec<String>, Vec<String>)
     let backends = Backends::of(before);
     let mut vips = vip::vips(before, &backends, &Vips::new());
     let mut ports = ingress::ingress(before, &backends, &Ingress::new());
-    let (change, backends) = (Change::between(before, after), Backends::of(after));
+    let change = Change::between(before, after);
+    let backends = Backends::of(after);
     let networks = BTreeSet::from([NET]);
     let mut sandbox = vip::sandbox_tables(&vips, &networks, DnsPorts { udp: 1, tcp: 2 }).remove(0);
     let mut node = Table::new(Family::Ipv4, "node");
@@ -238,7 +239,8 @@ fn step(before: &NetworkView, after: &NetworkView) -> (Vec<String>, Vec<String>)
         assert!(part.apply_to(table));
         let chains = table.chains.keys().filter(|name| !before.chains.contains_key(*name)).cloned();
         let elements = |name: &str, from: &Table, to: &Table| {
-            let (from, to) = (&from.sets[name].elements, &to.sets[name].elements);
+            let from = &from.sets[name].elements;
+            let to = &to.sets[name].elements;
             let changed = to.iter().filter(|(key, value)| from.get(*key) != Some(*value)).count();
             changed + from.keys().filter(|key| !to.contains_key(*key)).count()
         };

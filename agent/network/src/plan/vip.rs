@@ -172,7 +172,8 @@ pub fn sandbox_patches(changed: &Changed, networks: &BTreeSet<NetworkId>) -> Vec
     let mut patches = [TablePatch::new(Family::Ipv4, TABLE), TablePatch::new(Family::Ipv6, TABLE)];
     for ((_, vip), (before, after)) in changed.iter().filter(|((network, _), _)| networks.contains(network)) {
         let patch = &mut patches[usize::from(vip.is_ipv6())];
-        let (before, after) = (before.as_deref(), after.as_deref());
+        let before = before.as_deref();
+        let after = after.as_deref();
         patch.element(ALL, octets(*vip), after.map(|_| Value::None));
         let chain = after.and_then(|target| chain(Ip::of(*vip), target));
         let goto = chain.as_ref().map(|(name, _)| Value::Verdict(Verdict::Goto(name.clone())));
@@ -186,7 +187,8 @@ pub fn sandbox_patches(changed: &Changed, networks: &BTreeSet<NetworkId>) -> Vec
         for redirect in after.iter().flat_map(|target| &target.redirects) {
             patch.element(PORTS, port_key(*vip, redirect), Some(port(redirect)));
         }
-        let (old, new) = (before.map_or(&[][..], |b| &b.tasks), after.map_or(&[][..], |b| &b.tasks));
+        let old = before.map_or(&[][..], |b| &b.tasks);
+        let new = after.map_or(&[][..], |b| &b.tasks);
         for (index, task) in balance::changed_positions(old, new) {
             patch.element(TASKS, task_key(*vip, index), task.map(|task| Value::Bytes(octets(*task))));
         }

@@ -199,7 +199,10 @@ mod tests {
             bytes[24..26].copy_from_slice(&state.to_ne_bytes());
             bytes
         };
-        let (reachable, failed, noarp, permanent) = (0x2, 0x20, 0x40, 0x80);
+        let reachable = 0x2;
+        let failed = 0x20;
+        let noarp = 0x40;
+        let permanent = 0x80;
         assert!(is_found_neighbour(&message(libc::RTM_NEWNEIGH, reachable)));
         assert!(is_found_neighbour(&message(libc::RTM_NEWNEIGH, failed)));
         // The kernel reports this state for a permanent entry that a program deletes.

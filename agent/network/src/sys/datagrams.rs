@@ -58,7 +58,8 @@ impl Inbox {
             header.msg_iov = &raw mut iovecs[i];
             header.msg_iovlen = 1;
         }
-        let (most, flags) = (MAX_DATAGRAMS as libc::c_uint, libc::MSG_DONTWAIT as _);
+        let most = MAX_DATAGRAMS as libc::c_uint;
+        let flags = libc::MSG_DONTWAIT as _;
         // SAFETY: all messages are filled, as `buffer` has space for MAX_DATAGRAMS; what they point to (senders,
         // iovecs, disjoint parts of `buffer`) lives until after the call and may be written by the kernel up to the
         // given lengths.
@@ -172,7 +173,8 @@ mod tests {
 
     #[test]
     fn datagrams_arrive_complete_in_order_and_with_their_sender() {
-        let ((left, from), (right, to)) = (socket(), socket());
+        let (left, from) = socket();
+        let (right, to) = socket();
         let mut outbox = Outbox::default();
         let texts: Vec<String> = (0..MAX_DATAGRAMS + 3).map(|i| "x".repeat(i * 10)).collect();
         for text in &texts {

@@ -19,7 +19,8 @@ pub fn send_arp(link: u32, message: &[u8]) -> io::Result<()> {
         sll_halen: 6,
         sll_addr: [0xff; 8],
     };
-    let (fd, length) = (socket.as_raw_fd(), size_of_val(&to) as libc::socklen_t);
+    let fd = socket.as_raw_fd();
+    let length = size_of_val(&to) as libc::socklen_t;
     // SAFETY: both pointers are valid for the given lengths during the call, which only reads them.
     let sent = unsafe { libc::sendto(fd, message.as_ptr().cast(), message.len(), 0, (&raw const to).cast(), length) };
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }

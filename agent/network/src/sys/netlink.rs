@@ -61,7 +61,8 @@ impl NetlinkSocket {
     /// Opens a socket in the namespace that receives notifications of these netfilter multicast groups.
     pub fn listen(netns: &Netns, groups: u32) -> io::Result<Self> {
         netns.enter(|| {
-            let (flags, protocol) = (SocketFlags::CLOEXEC, Some(rustix::net::netlink::NETFILTER));
+            let flags = SocketFlags::CLOEXEC;
+            let protocol = Some(rustix::net::netlink::NETFILTER);
             let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
             bind(&fd, &SocketAddrNetlink::new(0, groups))?;
             Ok(Self { fd })
@@ -79,7 +80,8 @@ impl NetlinkSocket {
 
     /// The notifications since the last call, without netlink headers. Notifications that exceeded the buffer are lost.
     pub fn notifications(&mut self) -> Vec<Vec<u8>> {
-        let (mut answer, mut buffer) = (Answer::default(), vec![0; READ]);
+        let mut answer = Answer::default();
+        let mut buffer = vec![0; READ];
         while let Ok((length, _)) = recv(&self.fd, &mut buffer[..], RecvFlags::DONTWAIT) {
             read_messages(&buffer[..length], &mut answer);
         }

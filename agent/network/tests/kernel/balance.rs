@@ -145,7 +145,8 @@ async fn replacing_all_tasks_under_load_causes_no_error() {
 /// and how many were refused.
 fn flood(netns: &Path, to: Ipv4Addr, may: Arc<AtomicBool>, stop: Arc<AtomicBool>) -> thread::JoinHandle<(u32, u32)> {
     within(netns, move || {
-        let (mut sent, mut refused) = (0, 0);
+        let mut sent = 0;
+        let mut refused = 0;
         let mut socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         for port in (1..=u16::MAX).cycle() {
             if port == u16::MAX {
@@ -347,7 +348,8 @@ async fn a_new_daemon_replaces_the_rules_of_an_older_one_without_failed_connecti
         let so_far = clients.iter().map(|(_, c)| c.answered.load(Ordering::Relaxed)).max().unwrap();
         all_answered(so_far + 20);
         nothing_was_lost(clients);
-        let (inside, node) = (chains(&client.netns, "ip skep"), chains(&w.nodes[0].netns, "ip skep-skep"));
+        let inside = chains(&client.netns, "ip skep");
+        let node = chains(&w.nodes[0].netns, "ip skep-skep");
         assert!(inside.contains("balance-2") && !inside.contains("vip-10.0.1.200"), "{inside:?}");
         is_as_told(&w).await;
         assert!(node.contains("ingress-2") && !node.contains("ingress-tcp-8080"), "{node:?}");

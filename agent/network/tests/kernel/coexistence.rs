@@ -52,7 +52,9 @@ async fn a_configured_range_that_is_in_use_is_refused_with_its_flag() {
     ));
     let identity = NodeIdentity { node: Some(node.id), data_path: vec![IpAddr::V4(node.address)] };
     let start = |config: &skep_network::Config| {
-        let (config, identity, netd) = (config.clone(), identity.clone(), node.netd.clone());
+        let config = config.clone();
+        let identity = identity.clone();
+        let netd = node.netd.clone();
         let started = within(&node.netns, move || NodeNetwork::start(config, identity, netd).map(drop)).join().unwrap();
         started.unwrap_err().to_string()
     };
@@ -117,9 +119,11 @@ async fn doctor_names_the_rule_that_blocks_containers() {
 #[ignore = "needs root"]
 async fn bridges_are_created_and_removed_while_the_watch_runs() {
     let w = World::new(1);
-    let (network, stop) = (w.nodes[0].network.clone(), tokio_util::sync::CancellationToken::new());
+    let network = w.nodes[0].network.clone();
+    let stop = tokio_util::sync::CancellationToken::new();
     let watching = tokio::spawn({
-        let (network, stop) = (network.clone(), stop.clone());
+        let network = network.clone();
+        let stop = stop.clone();
         async move { network.watch(stop).await }
     });
     let links = || run(&format!("nsenter --net={} ip -o link show type bridge", w.nodes[0].netns.display()));

@@ -125,7 +125,9 @@ fn sandbox(id: &str, namespace: &Namespace, zone: &str) -> SandboxDns {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn each_sandbox_gets_answers_from_its_own_zones() {
-    let (folder, red, blue) = (Folder::new(), Namespace::new("a1"), Namespace::new("a2"));
+    let folder = Folder::new();
+    let red = Namespace::new("a1");
+    let blue = Namespace::new("a2");
     let netd = Client::start(folder.config()).await.unwrap();
     netd.put_zones(zones()).await.unwrap();
     let red_ports = netd.put_sandbox(sandbox("red", &red, "red")).await.unwrap();
@@ -190,7 +192,8 @@ async fn each_sandbox_gets_answers_from_its_own_zones() {
 #[ignore = "needs root"]
 async fn simultaneous_queries_are_all_answered() {
     const COUNT: u16 = 100;
-    let (folder, inside) = (Folder::new(), Namespace::new("e1"));
+    let folder = Folder::new();
+    let inside = Namespace::new("e1");
     let netd = Client::start(folder.config()).await.unwrap();
     netd.put_zones(zones()).await.unwrap();
     let ports = netd.put_sandbox(sandbox("one", &inside, "red")).await.unwrap();
@@ -231,7 +234,8 @@ async fn simultaneous_queries_are_all_answered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn external_names_are_queried_from_the_sandboxs_server_inside_the_sandbox() {
-    let (folder, inside) = (Folder::new(), Namespace::new("d1"));
+    let folder = Folder::new();
+    let inside = Namespace::new("d1");
     // An address on its loopback link, which the node cannot reach.
     let server = Ipv4Addr::new(127, 66, 0, 1);
     let outside = inside.run(move || UdpSocket::bind((server, 53)).unwrap()).join().unwrap();
@@ -257,7 +261,9 @@ async fn external_names_are_queried_from_the_sandboxs_server_inside_the_sandbox(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn a_killed_process_is_replaced_within_a_second_with_the_same_ports_and_without_removed_sandboxes() {
-    let (folder, stays, goes) = (Folder::new(), Namespace::new("b1"), Namespace::new("b2"));
+    let folder = Folder::new();
+    let stays = Namespace::new("b1");
+    let goes = Namespace::new("b2");
     let netd = Client::start(folder.config()).await.unwrap();
     netd.put_zones(zones()).await.unwrap();
     let ports = netd.put_sandbox(sandbox("stays", &stays, "red")).await.unwrap();
@@ -287,7 +293,8 @@ async fn a_killed_process_is_replaced_within_a_second_with_the_same_ports_and_wi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn a_successor_takes_over_under_load_without_losing_a_query() {
-    let (folder, inside) = (Folder::new(), Namespace::new("c1"));
+    let folder = Folder::new();
+    let inside = Namespace::new("c1");
     let netd = Client::start(folder.config()).await.unwrap();
     netd.put_zones(zones()).await.unwrap();
     let ports: DnsPorts = netd.put_sandbox(sandbox("one", &inside, "red")).await.unwrap();
@@ -297,7 +304,8 @@ async fn a_successor_takes_over_under_load_without_losing_a_query() {
             let stop = stop.clone();
             inside.run(move || {
                 let socket = client(ports.udp);
-                let (mut count, start) = (0u32, Instant::now());
+                let mut count = 0u32;
+                let start = Instant::now();
                 while !stop.load(Ordering::Relaxed) {
                     let id = u16::try_from(count & 0xffff).unwrap();
                     let reply = ask(&socket, "web.", RecordType::A, id).expect("a query was lost");

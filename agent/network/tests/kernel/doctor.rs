@@ -168,8 +168,8 @@ async fn changed_rules_elements_and_links_are_reported() {
     let (w, _, a, _served) = one_node(folder.path(), &programs::netd()).await;
     let network = &w.nodes[0].network;
     is_well(&network.examine_drift().await);
-    let (node, inside) =
-        (format!("nsenter --net={}", w.nodes[0].netns.display()), format!("nsenter --net={}", a.netns.display()));
+    let node = format!("nsenter --net={}", w.nodes[0].netns.display());
+    let inside = format!("nsenter --net={}", a.netns.display());
     let sandbox = format!("sandbox {}", skep_network::SandboxId::of_task(skep_proto::model::TaskId(1)));
     // A set of addresses in its table, whatever its name is.
     let listed = run(&format!("{inside} nft list sets ip"));
@@ -202,7 +202,8 @@ async fn changed_rules_elements_and_links_are_reported() {
 async fn rules_of_other_programs_are_no_difference_but_replaced_ones_are() {
     let mut w = World::new(2);
     // Rules of all kinds: both IP versions, several tasks behind an address, an unencrypted network, ports.
-    let (sealed, open) = (w.dual_network(1), w.plain_network(2));
+    let sealed = w.dual_network(1);
+    let open = w.plain_network(2);
     let service = w.service(1, sealed, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80), (Protocol::Udp, 8081, 81)]);
     w.add_vip(service, sealed, "fd00:1::c8/64");
     w.apply().await;
@@ -232,7 +233,8 @@ async fn rules_of_other_programs_are_no_difference_but_replaced_ones_are() {
 
     let inside = format!("nsenter --net={}", a.netns.display());
     let listed = run(&format!("{inside} nft -a list table ip skep"));
-    let (mut chain, mut redirect) = ("", None);
+    let mut chain = "";
+    let mut redirect = None;
     for line in listed.lines().map(str::trim) {
         chain = line.strip_prefix("chain ").and_then(|rest| rest.split(' ').next()).unwrap_or(chain);
         if line.contains("udp dport 53") {
@@ -255,9 +257,11 @@ async fn rules_of_other_programs_are_no_difference_but_replaced_ones_are() {
 async fn a_fault_that_the_watch_cannot_repair_stays_reported() {
     let folder = tempfile::tempdir().unwrap();
     let (w, _, a, _served) = one_node(folder.path(), &programs::netd()).await;
-    let (network, stop) = (w.nodes[0].network.clone(), tokio_util::sync::CancellationToken::new());
+    let network = w.nodes[0].network.clone();
+    let stop = tokio_util::sync::CancellationToken::new();
     let watching = tokio::spawn({
-        let (network, stop) = (network.clone(), stop.clone());
+        let network = network.clone();
+        let stop = stop.clone();
         async move { network.watch(stop).await }
     });
     let mut owner = std::process::Command::new("nsenter")
@@ -296,7 +300,8 @@ async fn settle(network: &NodeNetwork) {
 
 /// Applies the view again, as happens regularly outside of tests.
 async fn repair(w: &World) {
-    let (network, stop) = (w.nodes[0].network.clone(), tokio_util::sync::CancellationToken::new());
+    let network = w.nodes[0].network.clone();
+    let stop = tokio_util::sync::CancellationToken::new();
     let watching = tokio::spawn({
         let stop = stop.clone();
         async move { network.watch(stop).await }

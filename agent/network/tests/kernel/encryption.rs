@@ -104,7 +104,8 @@ async fn other_hosts_can_neither_inject_nor_replay_frames() {
         socket.set_read_timeout(Some(Duration::from_millis(400))).unwrap();
         socket
     };
-    let (sealed, plain) = (listen(&a), listen(&c));
+    let sealed = listen(&a);
+    let plain = listen(&c);
     let hub = format!("nsenter --net={}", w.hub().display());
     // VXLAN frames for both networks to both ports, first from the attacker's own address, then from that of node 2.
     for (link, vni, port, inner) in
@@ -242,7 +243,8 @@ async fn a_change_of_a_nodes_key_interrupts_no_connection() {
     let (a, b) = pair(&mut w).await;
     let stop = Arc::new(AtomicBool::new(false));
     let (answers, talking) = chatter(&a.netns, &b.netns, "10.0.1.20", stop.clone());
-    let (netd, following) = (w.nodes[0].netd.clone(), stop.clone());
+    let netd = w.nodes[0].netd.clone();
+    let following = stop.clone();
     let follower = thread::spawn(move || {
         // `skep net` does this while a node changes its key.
         while !following.load(Ordering::Relaxed) {
@@ -304,7 +306,8 @@ async fn packets_fit_into_any_underlay_mtu() {
             // The largest datagram in a single packet, and a stream of full segments.
             let socket = within(&to.netns, || UdpSocket::bind("0.0.0.0:80").unwrap()).join().unwrap();
             socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
-            let (address, size) = (address.to_owned(), usize::try_from(mtu).unwrap() - 28);
+            let address = address.to_owned();
+            let size = usize::try_from(mtu).unwrap() - 28;
             let target = format!("{address}:80");
             within(&from.netns, move || UdpSocket::bind("0.0.0.0:0").unwrap().send_to(&vec![1; size], target).unwrap())
                 .join()
@@ -441,7 +444,8 @@ async fn with_process(w: &mut World, node: usize) -> Arc<netd::Client> {
     run(&format!("chmod +x {}", script.display()));
     let dir = at.config.state_dir.with_extension("netd");
     let client = Arc::new(netd::Client::start(netd::ClientConfig::new(dir, script)).await.unwrap());
-    let (config, netd) = (at.config.clone(), client.clone());
+    let config = at.config.clone();
+    let netd = client.clone();
     let identity = NodeIdentity { node: Some(at.id), data_path: vec![at.address.into()] };
     let started = within(&at.netns, move || NodeNetwork::start(config, identity, netd).unwrap());
     w.nodes[node].network = started.join().unwrap();

@@ -251,7 +251,8 @@ async fn a_sandbox_waits_when_its_network_is_removed_and_added_during_its_creati
     let network = w.nodes[0].network.clone();
     let end = CancellationToken::new();
     let telling = tokio::spawn({
-        let (network, end) = (network.clone(), end.clone());
+        let network = network.clone();
+        let end = end.clone();
         async move {
             while !end.is_cancelled() {
                 network.apply(Arc::new(without.clone())).await.unwrap();
@@ -279,14 +280,16 @@ async fn a_sandbox_in_creation_does_not_delay_views_and_gets_the_latest_one() {
     let service = w.service(1, net, "10.0.1.200/24", &[]);
     w.apply().await;
     let client = w.task(1, 0, None, net, "10.0.1.10/24").await;
-    let [stays, goes] = [(2, "10.0.1.20/24"), (3, "10.0.1.21/24")];
+    let stays = (2, "10.0.1.20/24");
+    let goes = (3, "10.0.1.21/24");
     for (number, address) in [stays, goes] {
         let task = w.task(number, 0, Some(service), net, address).await;
         serve_tcp(&task.netns, 80, if number == 2 { "stays" } else { "goes" });
     }
     w.apply().await;
 
-    let (netd, network) = (w.nodes[0].netd.clone(), w.nodes[0].network.clone());
+    let netd = w.nodes[0].netd.clone();
+    let network = w.nodes[0].network.clone();
     netd.hold(true);
     let making = tokio::spawn(async move {
         let mut spec = SandboxSpec::new(SandboxId::new("slow").unwrap());

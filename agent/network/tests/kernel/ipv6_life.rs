@@ -92,7 +92,8 @@ async fn removed_ipv6_configuration_is_restored_once() {
         .nodes
         .iter()
         .map(|node| {
-            let (network, stop) = (node.network.clone(), stop.clone());
+            let network = node.network.clone();
+            let stop = stop.clone();
             tokio::spawn(async move { network.watch(stop).await })
         })
         .collect();

@@ -34,7 +34,8 @@ async fn no_ipv6_connection_is_forwarded_to_a_node_without_ipv6() {
     let who = |netns: &std::path::Path, to: &str| -> BTreeSet<String> {
         (0..30).map(|_| ask_tcp(netns, to).unwrap().split(' ').next().unwrap().to_owned()).collect()
     };
-    let (all, some) = (BTreeSet::from(["with".into(), "without".into()]), BTreeSet::from(["with".to_owned()]));
+    let all = BTreeSet::from(["with".into(), "without".into()]);
+    let some = BTreeSet::from(["with".to_owned()]);
     for number in [1, 2] {
         assert_eq!(who(&w.hub(), &format!("[{}]:8080", node6(number))), some, "by node {number}");
         assert_eq!(who(&w.hub(), &format!("10.99.0.1{number}:8080")), all, "by node {number}");
@@ -77,7 +78,8 @@ async fn an_unencrypted_network_does_not_forward_to_unreachable_nodes() {
     // The first and the third node have IPv6 in common, but the unencrypted network uses IPv4 on the first one.
     let both = w.view.peers[&w.nodes[0].id].data_path.clone();
     w.enter_with(0, both).await;
-    let (open, sealed) = (w.plain_network(1), w.network(2));
+    let open = w.plain_network(1);
+    let sealed = w.network(2);
     let near = w.service(1, open, "10.0.1.200/24", &[]);
     let safe = w.service(2, sealed, "10.0.2.200/24", &[(Protocol::Tcp, 8080, 80)]);
     w.apply().await;

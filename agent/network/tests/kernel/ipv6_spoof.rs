@@ -60,7 +60,9 @@ fn to_group(group: Ipv6Addr) -> Mac {
 
 /// All spoofed frames from `evil` to `victim`, with `other` as the impersonated sandbox; each with its description.
 fn disguises(evil: (Ipv6Addr, Mac), victim: (Ipv6Addr, Mac), other: (Ipv6Addr, Mac)) -> Vec<(&'static str, Vec<u8>)> {
-    let ((own_ip, own), (victim_ip, victim_mac), (other_ip, other_mac)) = (evil, victim, other);
+    let (own_ip, own) = evil;
+    let (victim_ip, victim_mac) = victim;
+    let (other_ip, other_mac) = other;
     let to =
         |from: Mac, source: Ipv6Addr, next, payload: &[u8]| frame(victim_mac, from, source, victim_ip, next, payload);
     let data = [0, 9, 0, 7, 0, 9, 0, 0, b'!'];
@@ -109,7 +111,8 @@ fn disguises(evil: (Ipv6Addr, Mac), victim: (Ipv6Addr, Mac), other: (Ipv6Addr, M
 
 /// Sends all spoofed frames, then valid ones, and checks what arrived.
 fn try_all(evil: &Sandbox, victim: &Sandbox, other: (Ipv6Addr, Mac)) {
-    let ((own_ip, own), (victim_ip, victim_mac)) = (address(evil), address(victim));
+    let (own_ip, own) = address(evil);
+    let (victim_ip, victim_mac) = address(victim);
     let to = |next, payload: &[u8]| frame(victim_mac, own, own_ip, victim_ip, next, payload);
     let honest = [
         ("a solicitation", to(ICMP6, &neighbour(135, victim_ip, &[(1, own)]))),
@@ -171,7 +174,8 @@ async fn ipv6_addresses_cannot_be_spoofed() {
         spec.bridges.push(BridgeAttachment { bridge: "six".into(), ..BridgeAttachment::default_bridge() });
         network.create_sandbox(spec)
     };
-    let (evil, victim) = (on_bridge("evil").await.unwrap(), on_bridge("victim").await.unwrap());
+    let evil = on_bridge("evil").await.unwrap();
+    let victim = on_bridge("victim").await.unwrap();
     let friend = on_bridge("friend").await.unwrap();
     let (friends, _) = address(&friend);
     assert!(reaches(&victim.netns, &friends.to_string()) && reaches(&victim.netns, CLIENT6));

@@ -12,7 +12,8 @@ async fn networks_work_between_nodes_that_have_only_ipv6_in_common() {
     for node in [0, 1] {
         w.leave_ipv6_alone(node);
     }
-    let (sealed, open) = (w.dual_network(1), w.plain_network(2));
+    let sealed = w.dual_network(1);
+    let open = w.plain_network(2);
     let service = w.service(1, sealed, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80)]);
     w.apply().await;
     let a = w.task_at(1, 0, None, sealed, &["10.0.1.10/24", "fd00:1::a/64"]).await;
@@ -40,7 +41,8 @@ async fn networks_work_between_nodes_that_have_only_ipv6_in_common() {
     let frame = [[0x02, 0x42, 10, 0, 2, 20], [0x02, 0x42, 10, 0, 2, 99]].concat();
     let vxlan = [&[8, 0, 0, 0, 0, 0x10, 2, 0][..], &frame, &[8, 0], &b"intruder"[..], &[0; 40]].concat();
     let arrives_from = |netns: &std::path::Path| {
-        let (to, vxlan) = (format!("[{}]:4789", node6(2)), vxlan.clone());
+        let to = format!("[{}]:4789", node6(2));
+        let vxlan = vxlan.clone();
         let capture = Capture::start(&d.netns);
         let sent = within(netns, move || std::net::UdpSocket::bind("[::]:0").unwrap().send_to(&vxlan, to).unwrap());
         sent.join().unwrap();
@@ -86,7 +88,9 @@ async fn a_node_that_sends_while_its_address_changes_uses_the_new_one_afterwards
     w.apply().await;
     eventually("an answer", || pings(&a.netns, "10.0.1.20"));
 
-    let (ip, old, new) = (format!("nsenter --net={} ip", w.nodes[0].netns.display()), node6(1), node6(9));
+    let ip = format!("nsenter --net={} ip", w.nodes[0].netns.display());
+    let old = node6(1);
+    let new = node6(9);
     run(&format!("{ip} address del {old}/64 dev uplink && {ip} address add {new}/64 dev uplink nodad"));
     // IPv6 sends these from the address that the node has lost. The second comes after the kernel's changes of routes.
     for _ in 0..2 {

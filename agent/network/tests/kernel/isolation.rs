@@ -63,7 +63,8 @@ fn hears(socket: &UdpSocket) -> bool {
 /// Sends all spoofed frames from `evil` to `victim`, with `other` as the impersonated sandbox, and then a valid frame,
 /// which must arrive.
 fn disguises(evil: (&Sandbox, &str), victim: &Sandbox, other: (Ipv4Addr, Mac)) {
-    let ((own_ip, own), (victim_ip, victim_mac)) = (address(evil.0), address(victim));
+    let (own_ip, own) = address(evil.0);
+    let (victim_ip, victim_mac) = address(victim);
     let socket = listen(&victim.netns);
     let (other_ip, other_mac) = other;
     let tagged = {
@@ -109,7 +110,8 @@ async fn addresses_cannot_be_spoofed_on_an_overlay_or_a_bridge() {
     let mut w = World::new(2);
     let net = w.network(1);
     w.apply().await;
-    let (evil, victim) = (w.task(1, 0, None, net, "10.0.1.10/24").await, w.task(2, 0, None, net, "10.0.1.11/24").await);
+    let evil = w.task(1, 0, None, net, "10.0.1.10/24").await;
+    let victim = w.task(2, 0, None, net, "10.0.1.11/24").await;
     let far = w.task(3, 1, None, net, "10.0.1.12/24").await;
     w.apply().await;
     // The victim has an ARP entry for the impersonated sandbox.
@@ -126,7 +128,8 @@ async fn addresses_cannot_be_spoofed_on_an_overlay_or_a_bridge() {
     disguises((&evil, "eth0"), &victim, address(&friend));
     // The gateway's address is protected too: a sandbox with it would receive everybody's outbound traffic.
     let gateway = victim.links[0].gateway.unwrap();
-    let (own, (victim_ip, victim_mac)) = (address(&evil).1, address(&victim));
+    let own = address(&evil).1;
+    let (victim_ip, victim_mac) = address(&victim);
     send(&evil.netns, "eth0", &[arp(victim_mac, own, gateway, own, victim_ip)]);
     let table = run(&format!("nsenter --net={} ip neigh", victim.netns.display()));
     assert!(
@@ -146,7 +149,8 @@ async fn addresses_cannot_be_spoofed_on_an_overlay_or_a_bridge() {
 #[ignore = "needs root"]
 async fn networks_are_isolated_from_each_other_and_internal_ones_from_other_hosts() {
     let mut w = World::new(2);
-    let (one, two) = (w.network(1), w.network(2));
+    let one = w.network(1);
+    let two = w.network(2);
     w.apply().await;
     let a = w.task(1, 0, None, one, "10.0.1.10/24").await;
     let b = w.task(2, 0, None, two, "10.0.2.10/24").await;
@@ -208,8 +212,8 @@ async fn a_host_firewall_that_drops_by_default_needs_only_the_documented_rules()
     let net = w.network(1);
     let service = w.service(1, net, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80)]);
     w.apply().await;
-    let (a, b) =
-        (w.task(1, 0, None, net, "10.0.1.10/24").await, w.task(2, 1, Some(service), net, "10.0.1.11/24").await);
+    let a = w.task(1, 0, None, net, "10.0.1.10/24").await;
+    let b = w.task(2, 1, Some(service), net, "10.0.1.11/24").await;
     w.apply().await;
     serve_tcp(&b.netns, 80, "b");
     let network = &w.nodes[0].network;

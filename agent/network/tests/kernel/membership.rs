@@ -37,7 +37,8 @@ async fn traffic_continues_while_the_cluster_is_unknown_and_moves_to_a_new_addre
     assert!(mesh.is_some());
 
     // A new process that first assumes another address.
-    let (id, other) = (w.nodes[0].id, Ipv4Addr::new(10, 99, 0, 31));
+    let id = w.nodes[0].id;
+    let other = Ipv4Addr::new(10, 99, 0, 31);
     let guess = NodeIdentity { node: None, data_path: vec![IpAddr::V4(other)] };
     let network = world::start(&w.nodes[0].netns, &w.nodes[0].config, guess, &w.nodes[0].netd);
     works(&w, w.nodes[0].address);
@@ -101,11 +102,12 @@ async fn a_peer_that_goes_and_returns_leaves_the_same_entries_and_rules() {
         let held = || {
             let lists = ["nft -s list ruleset", "ip route show dev skep-mesh", "ip neigh show dev skep-mesh"];
             let text = lists.map(|list| run(&format!("nsenter --net={} {list}", w.nodes[0].netns.display()))).concat();
-            let mut words = Vec::from_iter(text.split([' ', ',', '\n', '\t']).filter(|word| !word.is_empty()));
+            let mut words: Vec<_> = text.split([' ', ',', '\n', '\t']).filter(|word| !word.is_empty()).collect();
             words.sort_unstable();
             words.join(" ")
         };
-        let (with_peer, network) = (held(), &w.nodes[0].network);
+        let with_peer = held();
+        let network = &w.nodes[0].network;
 
         // Its task stays in the view.
         let mut view = w.view.clone();

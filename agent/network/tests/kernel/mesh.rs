@@ -117,7 +117,8 @@ async fn nodes_and_their_containers_can_be_clients() {
 #[ignore = "needs root"]
 async fn connections_are_distributed_over_tasks_except_draining_ones() {
     let mut w = world().await;
-    let (net, service) = (skep_proto::model::NetworkId(1), skep_proto::model::ServiceId(1));
+    let net = skep_proto::model::NetworkId(1);
+    let service = skep_proto::model::ServiceId(1);
     for (number, node, name) in [(2, 0, "a"), (3, 2, "c")] {
         let task = w.task(number, node, Some(service), net, &format!("10.0.1.{}/24", 10 + number)).await;
         serve_tcp(&task.netns, 80, name);
@@ -234,7 +235,8 @@ async fn replies_find_their_entry_node_without_an_egress_hook() {
 #[ignore = "needs root"]
 async fn a_strict_reverse_path_filter_is_undone() {
     let w = world().await;
-    let (network, stop) = (w.nodes[1].network.clone(), tokio_util::sync::CancellationToken::new());
+    let network = w.nodes[1].network.clone();
+    let stop = tokio_util::sync::CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     tokio::spawn(async move { network.watch(stop).await });
     // The second time is after the watch's first check.

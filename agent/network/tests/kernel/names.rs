@@ -51,7 +51,8 @@ impl Netd {
 
     /// Starts the process directly, without a daemon.
     fn start(&self) -> Child {
-        let (dir, log) = (self.path(""), fs::File::create(self.dir.path().join("log")).unwrap());
+        let dir = self.path("");
+        let log = fs::File::create(self.dir.path().join("log")).unwrap();
         let mut command = Command::new(&self.exe);
         command.arg("net").arg("--dir").arg(dir).stdout(log.try_clone().unwrap()).stderr(log);
         command.spawn().unwrap()
@@ -128,7 +129,8 @@ fn elsewhere(number: u8, service: ServiceId, network: NetworkId) -> EndpointView
 fn start(w: &World, netd: &Arc<Client>) -> NodeNetwork {
     let node = &w.nodes[0];
     let identity = NodeIdentity { node: Some(node.id), data_path: vec![IpAddr::V4(node.address)] };
-    let (config, netd) = (node.config.clone(), netd.clone());
+    let config = node.config.clone();
+    let netd = netd.clone();
     within(&node.netns, move || NodeNetwork::start(config, identity, netd)).join().unwrap().unwrap()
 }
 

@@ -85,7 +85,8 @@ async fn a_sandbox_on_the_default_bridge_reaches_other_hosts_before_the_first_vi
 #[ignore = "needs root"]
 async fn overlay_tasks_reach_other_hosts_but_not_other_networks() {
     let mut w = World::new(1);
-    let (first, second) = (w.network(1), w.network(2));
+    let first = w.network(1);
+    let second = w.network(2);
     w.apply().await;
     let a = w.task(1, 0, None, first, "10.0.1.10/24").await;
     let b = w.task(2, 0, None, second, "10.0.2.10/24").await;
@@ -254,7 +255,8 @@ async fn a_bridge_has_the_requested_name_mtu_and_isolation() {
         let spec = SandboxSpec { bridges, host_ports: vec![port], ..SandboxSpec::new(SandboxId::new(id).unwrap()) };
         made.push(network.create_sandbox(spec).await.unwrap());
     }
-    let (a, b) = (&made[0].netns, made[1].links[0].address.addr().to_string());
+    let a = &made[0].netns;
+    let b = made[1].links[0].address.addr().to_string();
     assert!(run(&format!("nsenter --net={} ip link show eth0", a.display())).contains("mtu 1400"));
     assert!(!pings(a, &b), "they are isolated");
     // Nor through the node, for a container that adds a route itself.

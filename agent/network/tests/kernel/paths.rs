@@ -26,8 +26,8 @@ async fn the_mtu_follows_the_path_down_and_up() {
     let net = w.network(1);
     let service = w.service(1, net, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80)]);
     w.apply().await;
-    let (client, server) =
-        (w.task(1, 0, None, net, "10.0.1.10/24").await, w.task(2, 1, Some(service), net, "10.0.1.11/24").await);
+    let client = w.task(1, 0, None, net, "10.0.1.10/24").await;
+    let server = w.task(2, 1, Some(service), net, "10.0.1.11/24").await;
     w.apply().await;
     let listener = within(&server.netns, || TcpListener::bind("0.0.0.0:80")).join().unwrap().unwrap();
     std::thread::spawn(move || listener.incoming().try_for_each(|stream| stream?.write_all(&vec![b'x'; 300_000])));

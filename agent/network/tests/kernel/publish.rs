@@ -48,7 +48,9 @@ async fn a_port_on_one_address_is_open_only_there() {
     type Ask = fn(&Path, &str) -> std::io::Result<String>;
     for ask in [ask_tcp as Ask, ask_udp as Ask] {
         let who = |from: &Path, to: &str| ask(from, to).ok().map(|text| text.split(' ').next().unwrap().to_owned());
-        let (hub, node, inside) = (w.hub(), &w.nodes[0].netns, &client.netns);
+        let hub = w.hub();
+        let node = &w.nodes[0].netns;
+        let inside = &client.netns;
         assert_eq!(who(node, "127.0.0.1:8080").as_deref(), Some("local"));
         assert_eq!(who(node, "10.99.0.101:8080").as_deref(), Some("one"));
         assert_eq!(who(inside, "10.99.0.101:8080").as_deref(), Some("one"));
@@ -69,7 +71,8 @@ async fn a_port_on_one_address_is_open_only_there() {
     let taken = network.create_sandbox(plain("all", vec![port(None, 8080, Protocol::Tcp)])).await.unwrap_err();
     assert_eq!(taken.to_string(), "Bind for 0.0.0.0:8080 failed: port is already allocated");
     // TCP on one address, and UDP with the same number on all addresses.
-    let (tcp, udp) = (port(Some("127.0.0.1"), 8090, Protocol::Tcp), port(None, 8090, Protocol::Udp));
+    let tcp = port(Some("127.0.0.1"), 8090, Protocol::Tcp);
+    let udp = port(None, 8090, Protocol::Udp);
     let mixed = network.create_sandbox(plain("mixed", vec![tcp, udp])).await.unwrap();
     serve_tcp(&mixed.netns, 80, "mixed");
     serve_udp(&mixed.netns, 80, "mixed");
@@ -106,7 +109,8 @@ async fn a_port_on_one_address_is_open_only_there() {
 async fn ports_of_a_container_without_ipv6_are_open_on_the_nodes_ipv6_addresses() {
     let mut w = World::new(2);
     let node = w.nodes[0].netns.clone();
-    let (wire, other) = (node6(1), node6(2));
+    let wire = node6(1);
+    let other = node6(2);
     let network = &w.nodes[0].network;
     network.leave().await.unwrap();
     network.create_bridge(world::bridge("mine", Some("172.30.0.0/24"), false)).await.unwrap();
@@ -155,7 +159,8 @@ async fn ports_of_a_container_without_ipv6_are_open_on_the_nodes_ipv6_addresses(
     ask(&w);
     run(&format!("nsenter --net={} ip -6 addr flush dev skep-br0", node.display()));
     let stop = tokio_util::sync::CancellationToken::new();
-    let (network, stopped) = (w.nodes[0].network.clone(), stop.clone());
+    let network = w.nodes[0].network.clone();
+    let stopped = stop.clone();
     let watch = tokio::spawn(async move { network.watch(stopped).await });
     eventually("the bridge has its address again", || ask_tcp(&w.hub(), &format!("[{wire}]:8080")).is_ok());
     stop.cancel();
@@ -190,10 +195,8 @@ fn echoes(mut stream: &TcpStream) -> bool {
 async fn existing_connections_survive_changes_of_published_ports() {
     let mut w = World::new(2);
     let net = w.network(1);
-    let (web, other) = (
-        w.service(1, net, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80)]),
-        w.service(2, net, "10.0.1.201/24", &[(Protocol::Tcp, 8081, 80)]),
-    );
+    let web = w.service(1, net, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80)]);
+    let other = w.service(2, net, "10.0.1.201/24", &[(Protocol::Tcp, 8081, 80)]);
     w.apply().await;
     let task = w.task(1, 1, Some(web), net, "10.0.1.10/24").await;
     let neighbour = w.task(2, 0, Some(other), net, "10.0.1.11/24").await;
@@ -267,11 +270,12 @@ async fn a_mesh_port_on_one_address_is_open_only_there_on_each_node_that_has_it(
     let mut w = World::new(2);
     let net = w.network(1);
     let ports = [(Protocol::Tcp, 8080, 80), (Protocol::Udp, 8080, 80)];
-    let (local, one) = (w.service(1, net, "10.0.1.200/24", &ports), w.service(2, net, "10.0.1.201/24", &ports));
+    let local = w.service(1, net, "10.0.1.200/24", &ports);
+    let one = w.service(2, net, "10.0.1.201/24", &ports);
     for (service, addresses) in [(local, &["127.0.0.1", "::1"][..]), (one, &["10.99.0.11"])] {
         let ports = &mut w.view.services.get_mut(&service).unwrap().ports;
         let on = |address: &&str| {
-            Vec::from_iter(ports.iter().map(|port| PortConfig { address: address.parse().ok(), ..port.clone() }))
+            ports.iter().map(|port| PortConfig { address: address.parse().ok(), ..port.clone() }).collect::<Vec<_>>()
         };
         *ports = addresses.iter().flat_map(on).collect();
     }

@@ -13,7 +13,8 @@ use crate::world::{CLIENT6, World, ask_tcp, node6, serve_tcp, within};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn a_published_port_is_relayed_only_if_nothing_listens_on_ipv6() {
-    let (mut w, folder) = (World::new(2), tempfile::tempdir().unwrap());
+    let mut w = World::new(2);
+    let folder = tempfile::tempdir().unwrap();
     let _netd = NetdProcess::start(&mut w, 1, folder.path(), &programs::netd()).await;
     let net = w.network(1);
     let service = w.service(1, net, "10.0.1.200/24", &[80, 81, 82].map(|port| (Protocol::Tcp, 8000 + port, port)));
@@ -21,7 +22,8 @@ async fn a_published_port_is_relayed_only_if_nothing_listens_on_ipv6() {
     let task = w.task(1, 1, Some(service), net, "10.0.1.10/24").await;
     w.apply().await;
     let port = |target| HostPort { bind: None, published: Some(9000 + target), target, protocol: Protocol::Tcp };
-    let (bridges, host_ports) = (vec![BridgeAttachment::default_bridge()], [80, 81, 82].map(port).into());
+    let bridges = vec![BridgeAttachment::default_bridge()];
+    let host_ports = [80, 81, 82].map(port).into();
     let spec = SandboxSpec { bridges, host_ports, ..SandboxSpec::new(SandboxId::new("plain").unwrap()) };
     let plain = w.nodes[1].network.create_sandbox(spec).await.unwrap();
 

@@ -60,8 +60,9 @@ async fn a_container_joins_and_leaves_networks_without_losing_connections() {
     w.nodes[0].network.create_bridge(bridge("other", None, false)).await.unwrap();
     let neighbour = SandboxSpec { bridges: vec![on_bridge("other")], ..plain("neighbour") };
     let neighbour = w.nodes[0].network.create_sandbox(neighbour).await.unwrap();
-    let (bridge, other, overlay) =
-        (LinkKind::Bridge("bridge".into()), LinkKind::Bridge("other".into()), LinkKind::Overlay(net));
+    let bridge = LinkKind::Bridge("bridge".into());
+    let other = LinkKind::Bridge("other".into());
+    let overlay = LinkKind::Overlay(net);
 
     let mut spec = plain("moving");
     spec.host_ports = vec![HostPort { bind: None, published: Some(8090), target: 90, protocol: Protocol::Tcp }];

@@ -39,7 +39,8 @@ impl Watched {
         serve_tcp(&plain.netns, 80, "plain");
         let stop = CancellationToken::new();
         let watching = w.nodes.iter().map(|node| {
-            let (network, stop) = (node.network.clone(), stop.clone());
+            let network = node.network.clone();
+            let stop = stop.clone();
             tokio::spawn(async move { network.watch(stop).await })
         });
         let watching = watching.collect();
@@ -88,7 +89,8 @@ impl Watched {
 #[ignore = "needs root"]
 async fn removed_rules_are_restored_and_repairs_are_not_repeated() {
     let watched = Watched::new().await;
-    let (node, switch) = (watched.on_node(), watched.on_switch());
+    let node = watched.on_node();
+    let switch = watched.on_switch();
     let inside = format!("nsenter --net={}", watched.a.netns.display());
     watched.survives(&[
         format!("{node} nft flush ruleset"),
@@ -114,7 +116,8 @@ async fn removed_rules_are_restored_and_repairs_are_not_repeated() {
 #[ignore = "needs root"]
 async fn rules_are_restored_while_sandboxes_come_and_go_without_a_pause() {
     let mut watched = Watched::new().await;
-    let (network, stop) = (watched.w.nodes[0].network.clone(), watched.stop.clone());
+    let network = watched.w.nodes[0].network.clone();
+    let stop = watched.stop.clone();
     watched.watching.push(tokio::spawn(async move {
         while !stop.is_cancelled() {
             let sandbox = network.create_sandbox(SandboxSpec::new(SandboxId::new("brief").unwrap())).await.unwrap();
@@ -135,7 +138,8 @@ async fn removed_links_of_the_node_are_restored() {
         let names = links.lines().filter_map(|line| line.split([' ', ':', '@']).nth(2));
         names.filter(|name| name.starts_with(start)).map(str::to_owned).collect::<Vec<_>>()
     };
-    let (task_links, bridge_ports) = (named("skep-t"), named("skep-p"));
+    let task_links = named("skep-t");
+    let bridge_ports = named("skep-p");
     assert!(!task_links.is_empty() && !bridge_ports.is_empty(), "{links}");
     watched.survives(&[
         format!("{node} ip link del skep-mesh"),

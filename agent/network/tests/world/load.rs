@@ -42,11 +42,13 @@ pub struct Clients {
 
 impl Clients {
     pub fn start(netns: &Path, to: &str, count: usize) -> Self {
-        let (stop, answered) = (Arc::new(AtomicBool::default()), Arc::new(AtomicU64::default()));
+        let stop = Arc::new(AtomicBool::default());
+        let answered = Arc::new(AtomicU64::default());
         let to: SocketAddr = to.parse().unwrap();
-        let ended = Vec::from_iter((0..count).map(|_| Arc::default()));
+        let ended: Vec<_> = (0..count).map(|_| Arc::default()).collect();
         let client = |ended: Arc<AtomicU64>| {
-            let (stop, answered) = (stop.clone(), answered.clone());
+            let stop = stop.clone();
+            let answered = answered.clone();
             within(netns, move || {
                 let mut failures = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
@@ -66,7 +68,7 @@ impl Clients {
     /// Waits until the connections that are open now have ended.
     pub fn wait_for_open_connections(&self) {
         let counts = || self.ended.iter().map(|ended| ended.load(Ordering::SeqCst));
-        let before = Vec::from_iter(counts());
+        let before: Vec<_> = counts().into_iter().collect();
         eventually("the end of open connections", || counts().zip(&before).all(|(now, before)| now > *before));
     }
 

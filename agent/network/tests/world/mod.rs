@@ -62,7 +62,8 @@ pub fn node6(number: u16) -> Ipv6Addr {
 }
 
 pub fn start(netns: &Path, config: &Config, identity: NodeIdentity, netd: &Arc<FakeNetd>) -> NodeNetwork {
-    let (settings, server) = (config.clone(), netd.clone());
+    let settings = config.clone();
+    let server = netd.clone();
     within(netns, move || NodeNetwork::start(settings, identity, server)).join().unwrap().unwrap()
 }
 
@@ -79,7 +80,8 @@ impl World {
         ));
         let mut world = Self { tag, folder, nodes: Vec::new(), view: NetworkView::default() };
         for number in 1..=count {
-            let (ns, address) = (world.ns(number), Ipv4Addr::new(10, 99, 0, 10 + u8::try_from(number).unwrap()));
+            let ns = world.ns(number);
+            let address = Ipv4Addr::new(10, 99, 0, 10 + u8::try_from(number).unwrap());
             run(&format!(
                 "ip netns add {ns} && ip -n {ns} link set lo up && \
                  ip -n {hub} link add n{number} type veth peer name uplink netns {ns} && \
@@ -197,7 +199,8 @@ impl World {
     pub fn mesh(&mut self, encrypted: bool) {
         let id = self.network(16);
         let mesh = self.view.networks.get_mut(&id).unwrap();
-        (mesh.vni, mesh.encrypted) = (INGRESS_VNI, encrypted);
+        mesh.vni = INGRESS_VNI;
+        mesh.encrypted = encrypted;
         mesh.subnets.clear();
     }
 

@@ -53,7 +53,8 @@ impl NetdProcess {
         let at = &mut world.nodes[node];
         let served = Arc::new(Self { client: Some(client), tunnels: at.netd.clone(), dir: dir.to_owned() });
         let identity = NodeIdentity { node: Some(at.id), data_path: vec![at.address.into()] };
-        let (config, netd) = (at.config.clone(), served.clone());
+        let config = at.config.clone();
+        let netd = served.clone();
         at.network = within(&at.netns, move || NodeNetwork::start(config, identity, netd)).join().unwrap().unwrap();
         served
     }

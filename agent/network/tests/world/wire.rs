@@ -29,10 +29,12 @@ impl Capture {
             sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(Duration::from_millis(100))).unwrap();
             fd
         });
-        let (fd, stop) = (opened.join().unwrap(), Arc::new(AtomicBool::new(false)));
+        let fd = opened.join().unwrap();
+        let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let reading = thread::spawn(move || {
-            let (mut frames, mut buffer) = (Vec::new(), vec![0; 128 << 10]);
+            let mut frames = Vec::new();
+            let mut buffer = vec![0; 128 << 10];
             loop {
                 match recv(&fd, &mut buffer[..], RecvFlags::empty()) {
                     Ok((length, _)) => frames.push(buffer[..length].to_vec()),

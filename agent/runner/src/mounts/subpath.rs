@@ -16,7 +16,8 @@ pub async fn below(name: &str, root: PathBuf, subpath: &str, creates: bool) -> R
         return Err(RunError::Invalid(format!("subpath {subpath} leaves the volume {name}")));
     }
     if creates && tokio::fs::symlink_metadata(root.join(subpath)).await.is_err() {
-        let (root, path) = (root.clone(), PathBuf::from(subpath));
+        let root = root.clone();
+        let path = PathBuf::from(subpath);
         let created = skep_io::task::spawn_blocking(move || create(&root, &path).map_err(std::io::Error::from)).await;
         created.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(|error| {
             RunError::Invalid(format!("subpath {subpath} cannot be created in volume {name}: {error}"))
@@ -69,7 +70,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_pod_gets_its_directories_with_the_mode_of_the_volume_and_none_outside() {
-        let (volume, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let volume = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         let root = volume.path().canonicalize().unwrap();
         std::fs::set_permissions(&root, PermissionsExt::from_mode(0o2777)).unwrap();
         symlink(outside.path(), root.join("out")).unwrap();

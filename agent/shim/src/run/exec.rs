@@ -164,7 +164,8 @@ pub fn enter(
     pids: PidNamespace,
     report: &OwnedFd,
 ) -> Result<Program, LaunchError> {
-    let (has_terminal, forks) = (matches!(streams, Streams::Terminal(_)), pids == PidNamespace::OfChildren);
+    let has_terminal = matches!(streams, Streams::Terminal(_));
+    let forks = pids == PidNamespace::OfChildren;
     rustix::process::setsid().map_err(step("starting a session"))?;
     set_streams(exec, streams).map_err(step("connecting the process's streams"))?;
     // The container could name a descriptor of the node as its directory or program (CVE-2024-21626).
@@ -248,7 +249,8 @@ fn set_user(exec: &Exec) -> rustix::io::Result<()> {
     let groups: Vec<Gid> = exec.groups.iter().map(|g| Gid::from_raw(*g)).collect();
     rustix::thread::set_keep_capabilities(true)?;
     rustix::thread::set_thread_groups(&groups)?;
-    let (uid, gid) = (Uid::from_raw(exec.uid), Gid::from_raw(exec.gid));
+    let uid = Uid::from_raw(exec.uid);
+    let gid = Gid::from_raw(exec.gid);
     rustix::thread::set_thread_res_gid(gid, gid, gid)?;
     rustix::thread::set_thread_res_uid(uid, uid, uid)?;
     rustix::thread::set_keep_capabilities(false)

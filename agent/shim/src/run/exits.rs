@@ -51,7 +51,8 @@ impl Shim {
             .map(|(id, _)| *id)
             .collect();
         // Exec sessions first: they cannot outlive init, and their clients are notified before the container's.
-        let (now, has_init_ended) = (Instant::now(), ended.contains(&INIT));
+        let now = Instant::now();
+        let has_init_ended = ended.contains(&INIT);
         for id in ended.into_iter().rev() {
             if has_init_ended || !self.linger(id, now) {
                 self.end_process(id);

@@ -226,7 +226,8 @@ impl Shim {
     }
 
     fn sources<'a>(&'a self) -> (Vec<Source>, Vec<PollFd<'a>>) {
-        let (mut sources, mut fds) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut fds = Vec::new();
         let mut add = |source, fd: BorrowedFd<'a>, flags| {
             sources.push(source);
             fds.push(PollFd::from_borrowed_fd(fd, flags));
@@ -260,7 +261,9 @@ impl Shim {
                     }
                 }
             }
-            if let Some(fd) = process.input_fd().filter(|_| !process.input.is_empty()) {
+            if let Some(fd) = process.input_fd()
+                && !process.input.is_empty()
+            {
                 add(Source::Input(*id), fd, PollFlags::OUT);
             }
         }

@@ -201,7 +201,8 @@ pub fn read_report(from: impl AsFd) -> Option<Report> {
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => return None,
         Err(_) => 0,
     };
-    let (mut terminal, mut sender) = (None, None);
+    let mut terminal = None;
+    let mut sender = None;
     for message in control.drain() {
         match message {
             RecvAncillaryMessage::ScmRights(mut fds) => terminal = fds.next(),

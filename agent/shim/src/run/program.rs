@@ -83,7 +83,8 @@ fn receive_terminal(console: &UnixListener, params: &Params, user: Uid) -> io::R
 
 /// Writes the configuration for other programs.
 pub fn write_bundle(dir: &Path, params: &Params) -> Result<(), String> {
-    let (bundle, spec) = (dir.join(BUNDLE), spec(dir, params)?);
+    let bundle = dir.join(BUNDLE);
+    let spec = spec(dir, params)?;
     let written = fs::create_dir_all(&bundle).and_then(|()| fs::write(bundle.join("config.json"), spec.to_string()));
     written.map_err(|e| format!("writing the container's configuration: {e}"))
 }

@@ -10,10 +10,14 @@ pub fn now_nanos() -> u64 {
 
 /// Formats like Go's `RFC3339Nano`, without trailing zeros in the fraction.
 pub fn rfc3339(nanos: u64) -> String {
-    let (seconds, fraction) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
+    let seconds = nanos / 1_000_000_000;
+    let fraction = nanos % 1_000_000_000;
+    let days = seconds / 86_400;
+    let of_day = seconds % 86_400;
     let (year, month, day) = civil(days);
-    let (h, m, s) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+    let h = of_day / 3600;
+    let m = of_day / 60 % 60;
+    let s = of_day % 60;
     let mut text = format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}");
     if fraction > 0 {
         let digits = format!(".{fraction:09}");
@@ -26,7 +30,8 @@ pub fn rfc3339(nanos: u64) -> String {
 /// Year, month and day for a number of days since the epoch (Hinnant, "chrono-compatible low-level date algorithms").
 fn civil(days: u64) -> (u64, u64, u64) {
     let z = days + 719_468;
-    let (era, of_era) = (z / 146_097, z % 146_097);
+    let era = z / 146_097;
+    let of_era = z % 146_097;
     let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted = (5 * of_year + 2) / 153;

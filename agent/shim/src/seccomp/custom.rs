@@ -166,10 +166,13 @@ fn test(arg: &Value) -> Result<Vec<Step>, String> {
     use To::{Fail, Next, Skip};
     let wrong = || format!("invalid condition in the seccomp profile: {arg}");
     let index = arg["index"].as_u64().and_then(|index| u32::try_from(index).ok()).filter(|index| *index < 6);
-    let (index, value) = (index.ok_or_else(wrong)?, arg["value"].as_u64().ok_or_else(wrong)?);
+    let index = index.ok_or_else(wrong)?;
+    let value = arg["value"].as_u64().ok_or_else(wrong)?;
     let halves = |value: u64| ((value >> 32) as u32, (value & 0xffff_ffff) as u32);
     let (high, low) = halves(value);
-    let (equal, greater, at_least) = (libc::BPF_JEQ, libc::BPF_JGT, libc::BPF_JGE);
+    let equal = libc::BPF_JEQ;
+    let greater = libc::BPF_JGT;
+    let at_least = libc::BPF_JGE;
     let load_low = || Step::Plain(load(ARGUMENTS + 8 * index));
     let load_high = || Step::Plain(load(ARGUMENTS + 8 * index + 4));
     let compare = Step::Compare;

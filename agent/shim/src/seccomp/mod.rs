@@ -168,7 +168,8 @@ mod tests {
 
     /// Interprets the program like the kernel (linux/filter.h), as far as it is used here.
     pub fn run(program: &[sock_filter], arch: u32, call: u32, arguments: Arguments) -> u32 {
-        let (mut at, mut value) = (0, 0);
+        let mut at = 0;
+        let mut value = 0;
         loop {
             let step = program[at];
             let skip = |holds: bool| usize::from(if holds { step.jt } else { step.jf });
@@ -274,7 +275,7 @@ mod tests {
         let [(_, native), _] = abis_of_arm64();
         let (_, known): Abi = abi!(0, syscalls::x86_64::Sysno);
         let is_own = |name: &&str| !known.iter().any(|(_, other)| other == name) && !name.ends_with("64");
-        let own = Vec::from_iter(native.iter().map(|(_, name)| *name).filter(is_own));
+        let own: Vec<_> = native.iter().map(|(_, name)| *name).filter(is_own).collect();
         assert!(own.is_empty(), "{own:?}");
     }
 }

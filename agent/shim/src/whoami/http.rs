@@ -92,7 +92,9 @@ impl Connection {
 fn parse(head: &str) -> Option<(Request, u64)> {
     let mut lines = head.split("\r\n");
     let mut words = lines.next()?.split(' ');
-    let (method, target, version) = (words.next()?, words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
+    let version = words.next()?;
     if words.next().is_some() || !version.starts_with("HTTP/1.") {
         return None;
     }

@@ -85,7 +85,8 @@ fn serve(options: Options) -> io::Result<u8> {
     let http = listen(options.port)?;
     let (health_override, busy, requests) = Default::default();
     let server = Arc::new(Server { options, started, health_override, busy, requests });
-    let (shared, options) = (server.clone(), &server.options);
+    let shared = server.clone();
+    let options = &server.options;
     spawn("http", move || accept(&http, &shared))?;
     for port in options.tcp_echo.iter().copied() {
         let listener = listen(port)?;
@@ -120,7 +121,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
 impl Server {
     /// Waits for requests in progress, and for those that arrived together with the signal.
     fn finish(&self) {
-        let (since, mut quiet) = (Instant::now(), 0);
+        let since = Instant::now();
+        let mut quiet = 0;
         while quiet < 2 && since.elapsed() < SHUTDOWN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
             quiet = if self.busy.load(Ordering::SeqCst) == 0 { quiet + 1 } else { 0 };
@@ -128,7 +130,8 @@ impl Server {
     }
 
     fn health(&self) -> u16 {
-        let (status, up) = (self.health_override.load(Ordering::Relaxed), self.started.elapsed());
+        let status = self.health_override.load(Ordering::Relaxed);
+        let up = self.started.elapsed();
         let is_healthy =
             up >= self.options.healthy_after && self.options.unhealthy_after.is_none_or(|after| up < after);
         match (status, is_healthy) {
@@ -295,7 +298,8 @@ fn addresses() -> Vec<String> {
 
 /// A leaf of the trie is a line with an address, followed by lines with its type.
 fn local_ipv4(trie: &str) -> Vec<String> {
-    let (mut found, mut leaf) = (Vec::new(), "");
+    let mut found = Vec::new();
+    let mut leaf = "";
     for line in trie.lines().map(str::trim) {
         if let Some(address) = line.strip_prefix("|-- ") {
             leaf = address;

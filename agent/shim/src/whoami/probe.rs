@@ -18,7 +18,8 @@ const MAX_ANSWER: u64 = 64 * 1024;
 
 /// Sends a request to a server in this network namespace. The exit code is 0 if it answers with 200, and 1 otherwise.
 pub fn main(words: &[OsString]) -> ExitCode {
-    let (mut port, mut path) = (80, "/health".to_owned());
+    let mut port = 80;
+    let mut path = "/health".to_owned();
     let mut words = words.iter().map(|w| w.to_string_lossy().into_owned());
     while let Some(word) = words.next() {
         let read = match word.as_str() {

@@ -69,7 +69,8 @@ fn references(spec: &ContainerSpec) -> impl Iterator<Item = Referenced<'_>> {
 
 /// The secrets or configs that hold the keys of an attached Secret or ConfigMap.
 pub(super) fn attached(task: &TaskSpec, data: &DataRef) -> Vec<(String, FileId)> {
-    let (all, prefix) = (task.containers.iter().flat_map(references), data.target(""));
+    let all = task.containers.iter().flat_map(references);
+    let prefix = data.target("");
     let of_kind = all.filter(|reference| matches!(reference.id, FileId::Secret(_)) == data.is_secret);
     of_kind
         .filter_map(|reference| Some((reference.file.name.strip_prefix(&prefix)?.to_owned(), reference.id)))

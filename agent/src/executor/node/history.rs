@@ -13,7 +13,8 @@ use crate::executor::TaskUnit;
 
 /// The origin of container number `index`.
 pub(super) fn origin(unit: &TaskUnit, node: NodeId, index: usize) -> Origin {
-    let (labels, container) = (&unit.spec.service_labels, unit.spec.task.containers.get(index));
+    let labels = &unit.spec.service_labels;
+    let container = unit.spec.task.containers.get(index);
     let keep = settings::read(labels, KEEP_LOGS_LABEL).ok().flatten().and_then(settings::Value::duration);
     Origin {
         service: unit.spec.service_name.clone(),

@@ -84,7 +84,8 @@ impl NodeExecutor {
             Some(Pull::IfNotPresent) => PullPolicy::IfNotPresent,
             Some(Pull::Always) | None => self.tag_checks.policy(&reference),
         };
-        let (images, auth) = (&self.runner.images, auth.as_ref());
+        let images = &self.runner.images;
+        let auth = auth.as_ref();
         let failed = |error| super::errors::of_pull(&reference, &error);
         if policy == PullPolicy::Never {
             return images.resolve(&reference, policy, auth).await.map_err(failed);
@@ -108,7 +109,9 @@ impl NodeExecutor {
     /// An image with files that an apply has sent. Only nodes have it, and no registry learns its name.
     pub(super) async fn sent_image(&self, reference: &str) -> Option<SentImage> {
         if self.runner.images.sent(reference).is_err() {
-            let (images, peers, image) = (self.runner.images.clone(), self.peers.clone(), reference.to_owned());
+            let images = self.runner.images.clone();
+            let peers = self.peers.clone();
+            let image = reference.to_owned();
             let fetch = async move {
                 if let Err(error) = images.fetch_from_peers(&*peers, &image).await {
                     warn!(image, error = %skep_proto::chain(&error), "other nodes do not provide sent files");
@@ -121,7 +124,9 @@ impl NodeExecutor {
 
     /// Gets an image from other nodes, or else from its registry. The caller sees whether it is there, and why not.
     fn fetch(&self, image: &str, auth: Option<RegistryAuth>) -> BoxFuture<'static, ()> {
-        let (images, peers, image) = (self.runner.images.clone(), self.peers.clone(), image.to_owned());
+        let images = self.runner.images.clone();
+        let peers = self.peers.clone();
+        let image = image.to_owned();
         let fetch = async move {
             if !fetch_from_peers(&images, &*peers, &image).await
                 && let Err(error) = images.resolve(&image, PullPolicy::IfNotPresent, auth.as_ref()).await
@@ -178,10 +183,12 @@ mod tests {
 
     #[tokio::test]
     async fn tasks_that_start_together_fetch_their_image_once() {
-        let (fetches, count) = (Fetches::default(), Arc::new(AtomicUsize::new(0)));
+        let fetches = Fetches::default();
+        let count = Arc::new(AtomicUsize::new(0));
         let arrived = Arc::new(tokio::sync::Notify::new());
         let join = || {
-            let (count, arrived) = (count.clone(), arrived.clone());
+            let count = count.clone();
+            let arrived = arrived.clone();
             let fetch = async move {
                 arrived.notified().await;
                 count.fetch_add(1, Ordering::SeqCst);

@@ -9,12 +9,14 @@ use crate::executor::{Cause, ExecutorError, Exit, TaskUnit};
 impl NodeExecutor {
     /// Whether its container has run, and can be started again.
     pub(super) fn is_restartable(&self, unit: &TaskUnit) -> bool {
-        let (containers, id) = (&self.runner.containers, unit.container_id(0));
+        let containers = &self.runner.containers;
+        let id = unit.container_id(0);
         containers.intent(id).is_some() && containers.inspect(id).is_ok_and(|found| found.state.started_at.is_some())
     }
 
     pub(super) fn restartable_exit(&self, unit: &TaskUnit, exit: Exit) -> Exit {
-        let (containers, id) = (&self.runner.containers, unit.container_id(0));
+        let containers = &self.runner.containers;
+        let id = unit.container_id(0);
         let cause = match containers.intent(id) {
             Some(Intent::Stop) => Some(Cause::Stopped),
             _ if self.has_lost_network(unit) => None,
@@ -28,7 +30,8 @@ impl NodeExecutor {
     }
 
     pub(super) async fn restart_in_place(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
-        let (containers, id) = (&self.runner.containers, unit.container_id(0));
+        let containers = &self.runner.containers;
+        let id = unit.container_id(0);
         let is_requested = containers.intent(id) == Some(Intent::Start);
         // As with Docker, only restarts by the policy count.
         let is_counted = !is_requested && !containers.was_stopped(id);

@@ -124,7 +124,8 @@ impl NodeExecutor {
 
     /// The stored record of a container may lack one.
     pub(super) fn adopt_identity(&self, unit: &TaskUnit) {
-        let (containers, id) = (&self.runner.containers, unit.container_id(0));
+        let containers = &self.runner.containers;
+        let id = unit.container_id(0);
         if unit.task.desired <= TaskState::Running
             && unit.compose_service().is_some()
             && containers.inspect(id).is_ok_and(|container| container.config.identity.is_none())
@@ -152,7 +153,8 @@ impl NodeExecutor {
         if self.runner.containers.exists(unit.container_id(index)) {
             return Ok(());
         }
-        let (network, spec) = (prepared.connection.mode(), prepared.containers[index].0.clone());
+        let network = prepared.connection.mode();
+        let spec = prepared.containers[index].0.clone();
         let mut config = plan::container_config(unit, spec, self.node, index, network, &self.description.hostname);
         self.provide_socket(unit, &mut config.spec);
         // Until the container exists: its configuration is the record of the resources that it uses.
@@ -362,7 +364,7 @@ impl NodeExecutor {
     /// that waits.
     fn changes(&self, unit: &TaskUnit) -> Result<Vec<BoxFuture<'static, ()>>, ExecutorError> {
         let gone = |error: ContainerError| ExecutorError::temporary(error.to_string());
-        let mut changes: Vec<BoxFuture<'static, ()>> = Vec::from_iter(self.network_end(unit));
+        let mut changes: Vec<BoxFuture<'static, ()>> = self.network_end(unit).into_iter().collect();
         let members = self.members(unit);
         changes.extend(self.data_change(unit, &members));
         for (index, member) in members.into_iter().enumerate() {
@@ -444,7 +446,8 @@ impl NodeExecutor {
         index: usize,
         began: Instant,
     ) -> Result<bool, ContainerError> {
-        let (spec, id) = (&unit.spec.task.containers[index], unit.container_id(index));
+        let spec = &unit.spec.task.containers[index];
+        let id = unit.container_id(index);
         self.watchers.stop(id);
         let Some(pod) = &spec.pod else { return self.runner.stop(id, None, None).await };
         if self.runner.containers.inspect(id)?.state.pid == 0 {

@@ -55,8 +55,9 @@ async fn connect(netns: Option<&Path>, address: SocketAddr) -> io::Result<(TcpSt
 
 /// A socket in proc_net_tcp(5) has an inode once a process has accepted it.
 fn is_accepted(table: &str, port: u16, peer: u16) -> bool {
-    let (port, peer) = (format!(":{port:04X}"), format!(":{peer:04X}"));
-    table.lines().any(|line| match Vec::from_iter(line.split_whitespace())[..] {
+    let port = format!(":{port:04X}");
+    let peer = format!(":{peer:04X}");
+    table.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [_, local, remote, _, _, _, _, _, _, inode, ..] => {
             local.ends_with(&port) && remote.ends_with(&peer) && inode != "0"
         }

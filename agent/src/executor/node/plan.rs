@@ -394,7 +394,8 @@ mod tests {
 
     #[test]
     fn networks_and_ports_decide_how_a_sandbox_is_connected() {
-        let (open, closed) = (NetworkId(1).to_string(), NetworkId(2).to_string());
+        let open = NetworkId(1).to_string();
+        let closed = NetworkId(2).to_string();
         let sandbox = |bridge: bool, task_link| Ok(Connection::Sandbox((usize::from(bridge), task_link)));
         use PublishMode::{Host, Ingress};
         let rows: [(&[&str], &[PublishMode], _); 11] = [

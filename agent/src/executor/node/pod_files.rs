@@ -56,7 +56,8 @@ impl NodeExecutor {
     pub(super) async fn refresh_folders(&self, unit: &TaskUnit) -> Option<BoxFuture<'static, ()>> {
         let has_folders = |spec| PodDetails::of(spec).is_some_and(|pod| !pod.folders.is_empty());
         unit.spec.task.containers.iter().any(has_folders).then_some(())?;
-        let (mut changes, ids) = (self.files.subscribe(), contents::ids(unit.task.id, &unit.spec.task));
+        let mut changes = self.files.subscribe();
+        let ids = contents::ids(unit.task.id, &unit.spec.task);
         let sent = changes.borrow_and_update().clone();
         let context = plan::context(unit, self.node, &self.description);
         let has_arrived = ids.iter().all(|id| sent.contains_key(id));
@@ -92,7 +93,8 @@ impl NodeExecutor {
         let below = targets.filter_map(|target| Path::new(target).strip_prefix(&folder.target).ok()?.to_str());
         let mounts: Vec<String> =
             below.filter(|path| !path.is_empty() && !path.contains("..")).map(str::to_owned).collect();
-        let (gid, is_whole) = (folder.gid, folder.sub_path.is_empty());
+        let gid = folder.gid;
+        let is_whole = folder.sub_path.is_empty();
         let write = move || match is_whole {
             true => folders::write(&dir, &tree, gid, &mounts),
             false => folders::write_plain(&dir, &tree, gid),

@@ -72,7 +72,8 @@ impl NodeExecutor {
         if !containers.any(|(member, spec)| member.was_never_started() && has_references(spec)) {
             return None;
         }
-        let (mut changes, ids) = (self.files.subscribe(), contents::ids(unit.task.id, &unit.spec.task));
+        let mut changes = self.files.subscribe();
+        let ids = contents::ids(unit.task.id, &unit.spec.task);
         let sent = changes.borrow_and_update().clone();
         let differs = move |now: &Sent| ids.iter().any(|id| now.get(id) != sent.get(id));
         Some(async move { _ = changes.wait_for(differs).await }.boxed())

@@ -58,7 +58,8 @@ pub(super) enum NextRestart {
 impl NodeExecutor {
     /// Stops the containers whose probes have failed, and restarts those that have ended, each after its pause.
     pub(super) async fn restart_ended(&self, unit: &TaskUnit) -> Result<NextRestart, ExecutorError> {
-        let (members, restart) = (self.members(unit), restart_condition(unit));
+        let members = self.members(unit);
+        let restart = restart_condition(unit);
         if let Some(index) = pod::failed_probes(&members, restart).first().copied() {
             let why = members[index].probed.failed.as_deref().unwrap_or_default();
             info!(task.id = %unit.task.id, container = members[index].name, why, "a container is stopped to be restarted");

@@ -42,9 +42,12 @@ pub(super) async fn place_copies(spec: &mut ContainerSpec, node: NodeId) {
         let Some(files) = mount.sent_files() else { continue };
         if files.node == Some(node) && tokio::fs::metadata(&files.original).await.is_ok() {
             let source = files.original.clone();
-            (mount.kind, mount.source, mount.volume) = (MountKind::Bind, source, None);
+            mount.kind = MountKind::Bind;
+            mount.source = source;
+            mount.volume = None;
         } else if let Some(volume) = &mut mount.volume {
-            (volume.subpath, volume.no_copy) = (CONTENT.to_owned(), true);
+            volume.subpath = CONTENT.to_owned();
+            volume.no_copy = true;
         }
         mount.read_only = true;
     }
@@ -104,13 +107,15 @@ impl NodeExecutor {
             let resolved = container.mounts.iter().find(|resolved| resolved.target == mount.target);
             let Some((files, resolved)) = mount.sent_files().zip(resolved) else { continue };
             let volume = self.runner.volumes.mount(&resolved.name).await.map_err(RunError::from)?;
-            let (subpath, target) = (mount.subpath(), clean_absolute(&mount.target));
+            let subpath = mount.subpath();
+            let target = clean_absolute(&mount.target);
             let import = self.due_import(&container, files, &volume).await?;
             let is_data = !files.import.is_empty()
                 && !mount.read_only
                 && files.parts.first().is_none_or(|own| own.image.is_empty());
             let deliveries = self.due(unit, mount, Some(volume.clone())).await?;
-            let (is_read_only, is_copy) = (mount.read_only, mount.source.is_empty());
+            let is_read_only = mount.read_only;
+            let is_copy = mount.source.is_empty();
             all.push(Work { volume, subpath, target, is_read_only, is_copy, import, is_data, deliveries });
         }
         // A folder comes before the paths below it.
@@ -204,7 +209,8 @@ impl NodeExecutor {
         if files.import.is_empty() {
             return Ok(None);
         }
-        let (volume, source) = (volume.to_owned(), PathBuf::from(&files.import));
+        let volume = volume.to_owned();
+        let source = PathBuf::from(&files.import);
         let is_done = skep_io::task::spawn_blocking(move || sent_files::is_imported(&volume).unwrap_or(false));
         if is_done.await.map_err(|_| RunError::Stopping)? {
             return Ok(None);
@@ -278,7 +284,8 @@ fn deliver(work: &Work, trees: &Trees) -> io::Result<()> {
     }
     for (delivery, layers) in parts {
         if !sent_files::deliver(&work.volume, delivery, &layers)? {
-            let (service, path) = (&delivery.service, &delivery.part.path);
+            let service = &delivery.service;
+            let path = &delivery.part.path;
             // The delivery is recorded, so only this start fails: the release reports it, and the service can return.
             if sent_files::is_outdated(&work.volume, delivery)? {
                 return Err(io::Error::other(format!(

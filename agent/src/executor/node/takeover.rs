@@ -28,7 +28,8 @@ impl NodeExecutor {
     pub(super) async fn copy_volumes(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         for DueCopy { source, new, .. } in self.due_copies(unit) {
             // Neither that container starts during the copy, nor another task with the same volume.
-            let (lock, volumes) = (self.runner.lock_volume(&source).await, self.runner.volumes.clone());
+            let lock = self.runner.lock_volume(&source).await;
+            let volumes = self.runner.volumes.clone();
             if let Some(reason) = self.awaited_predecessor(unit) {
                 return Err(ExecutorError::Temporary(reason));
             }

@@ -20,7 +20,7 @@ impl NodeExecutor {
         if !unit.spec.task.has_fixed_address() {
             return None;
         }
-        let fixed = Vec::from_iter(unit.spec.task.networks.iter().flat_map(|network| network.fixed_addresses()));
+        let fixed: Vec<_> = unit.spec.task.networks.iter().flat_map(|network| network.fixed_addresses()).collect();
         let sandboxes = self.runner.network.sandboxes().await;
         let others = sandboxes.iter().filter(|sandbox| sandbox.owner != Owner::Task(unit.task.id));
         let links = others.flat_map(|sandbox| &sandbox.links);
@@ -86,7 +86,8 @@ impl NodeExecutor {
 
     /// Resolves when [`Self::has_lost_network`] may have changed.
     pub(super) fn network_end(&self, unit: &TaskUnit) -> Option<BoxFuture<'static, ()>> {
-        let (containers, other) = (self.runner.containers.clone(), self.joined(unit)?);
+        let containers = self.runner.containers.clone();
+        let other = self.joined(unit)?;
         if containers.intent(other).is_some() {
             // Its sandbox outlasts its restarts.
             return Some(async move { containers.wait_for_intent(other, |intent| intent.is_none()).await }.boxed());

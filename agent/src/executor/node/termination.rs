@@ -71,7 +71,8 @@ impl NodeExecutor {
     }
 
     async fn read_message(&self, unit: &TaskUnit, index: usize, limit: usize) -> io::Result<Vec<u8>> {
-        let (path, mut bytes) = (self.message_path(unit, index).await.map_err(io::Error::other)?, Vec::new());
+        let path = self.message_path(unit, index).await.map_err(io::Error::other)?;
+        let mut bytes = Vec::new();
         File::open(path)?.take(limit as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }

@@ -17,7 +17,7 @@ impl NodeExecutor {
         }
         // They have their templates expanded.
         let own = self.containers_of(unit.task.id);
-        let own = Vec::from_iter(own.iter().flat_map(Container::written).map(|(_, source)| source));
+        let own: Vec<_> = own.iter().flat_map(Container::written).map(|(_, source)| source).collect();
         let others = self.runner.containers.select(|config| {
             config.task.as_ref().is_none_or(|owner| {
                 owner.service != unit.task.spec.service && config.spec.labels.get(STACK_LABEL) == Some(stack)

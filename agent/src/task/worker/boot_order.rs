@@ -36,12 +36,12 @@ pub(super) fn awaited(deps: &Deps, unit: &TaskUnit, waited: Duration) -> Option<
 
 fn is_awaited(deps: &Deps, dependency: &Dependency, waited: Duration) -> bool {
     let own = deps.desired.tasks_named(&dependency.service).into_iter();
-    let own = Vec::from_iter(own.map(|task| progress(deps.reports.observed(task), dependency.condition)));
+    let own: Vec<_> = own.map(|task| progress(deps.reports.observed(task), dependency.condition)).into_iter().collect();
     let view = deps.desired.view();
     let service = view.services.values().find(|service| service.name == dependency.service).map(|service| service.id);
     let others =
         view.endpoints.values().filter(|one| service.is_some() && one.service == service && one.node != deps.node);
-    let others = Vec::from_iter(others);
+    let others: Vec<_> = others.into_iter().collect();
     let is_met = own.contains(&Progress::Met)
         || others.iter().any(|one| one.serving || (one.is_starting && dependency.condition == Condition::Started));
     let is_coming =

@@ -152,7 +152,9 @@ impl Worker {
             self.runs.backoff = None;
             self.runs.obstacle = None;
         }
-        let (deps, unit, mut goal) = (Arc::clone(&self.deps), self.unit.clone(), self.goal.clone());
+        let deps = Arc::clone(&self.deps);
+        let unit = self.unit.clone();
+        let mut goal = self.goal.clone();
         let is_due = tokio::select! {
             biased;
             () = unwanted(&mut goal) => return,
@@ -214,15 +216,19 @@ impl Worker {
         info!(task.id = %self.unit.task.id, "a container was restarted");
         self.retry = Retry::default();
         self.situation.ports = self.deps.desired.unit(self.unit.task.id).as_ref().map_or(Ports::Open, awaited_ports);
-        (self.runs.due, self.runs.obstacle, self.runs.was_ready) = (None, None, false);
-        (self.runs.restarted_at, self.runs.has_run) = (Some((self.deps.clock)()), true);
+        self.runs.due = None;
+        self.runs.obstacle = None;
+        self.runs.was_ready = false;
+        self.runs.restarted_at = Some((self.deps.clock)());
+        self.runs.has_run = true;
     }
 
     fn postpone(&mut self, reason: Reason) {
         let (pause, _) = self.retry.failed();
         warn!(task.id = %self.unit.task.id, %reason, retry_in_seconds = pause.as_secs_f32(), "cannot restart a container");
         self.situation.prepared = false;
-        (self.runs.due, self.runs.obstacle) = (Some(Instant::now() + pause), Some(reason));
+        self.runs.due = Some(Instant::now() + pause);
+        self.runs.obstacle = Some(reason);
     }
 
     /// The container is stopped only once it can be started again.

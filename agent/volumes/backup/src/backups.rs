@@ -27,7 +27,7 @@ impl Snapshots {
     /// Lists again, and reads the new ones and their parents. Returns whether there were any.
     pub fn update(&mut self, session: &Session) -> Result<bool, Error> {
         let before = self.intact.len() + self.damaged.len();
-        let mut pending = Vec::from_iter(session.candidates(Kind::Snapshot)?);
+        let mut pending: Vec<_> = session.candidates(Kind::Snapshot)?.into_iter().collect();
         while !pending.is_empty() {
             pending.retain(|id| self.asked.insert(*id));
             let read = session.in_parallel(&std::mem::take(&mut pending), |&id, _| {
@@ -58,7 +58,7 @@ impl Snapshots {
     /// Those that skep wrote, each with its root tree, from the oldest to the latest.
     pub fn backups(&self) -> Vec<(Backup, Id)> {
         let backups = self.intact.iter().filter_map(|(id, snapshot)| Some((snapshot.backup(*id)?, snapshot.tree)));
-        let mut backups = Vec::from_iter(backups);
+        let mut backups: Vec<_> = backups.into_iter().collect();
         backups.sort_by_key(|(backup, _)| (backup.sequence, backup.at));
         backups
     }

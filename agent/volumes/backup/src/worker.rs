@@ -99,8 +99,10 @@ fn work() -> Result<Outcome, Error> {
     let (repository, job): (Repository, Job) = serde_json::from_str(&line)
         .map_err(|_| Error::worker("its input is no job of this version; restart the daemon"))?;
 
-    let (progress, failure) = (Arc::new(Progress::default()), Arc::new(FirstError::default()));
-    let (on_panic, on_close) = (failure.clone(), failure.clone());
+    let progress = Arc::new(Progress::default());
+    let failure = Arc::new(FirstError::default());
+    let on_panic = failure.clone();
+    let on_close = failure.clone();
     // After a panic in one of a job's threads, the others may wait for ever.
     std::panic::set_hook(Box::new(move |panic| _ = on_panic.set(Error::worker(panic))));
     thread::spawn(move || {
@@ -108,7 +110,8 @@ fn work() -> Result<Outcome, Error> {
         on_close.set(Error::worker("it was cancelled"));
     });
     let (sender, receiver) = sync_channel(1);
-    let (job_progress, job_failure) = (progress.clone(), failure.clone());
+    let job_progress = progress.clone();
+    let job_failure = failure.clone();
     thread::spawn(move || {
         // A service waits for a restore. The priority is that of this thread, and of those that it starts.
         if !matches!(job, Job::Restore { .. }) {

@@ -34,7 +34,8 @@ fn send(root: &Path, kinds: &[String], mut stream: UnixStream) -> Result<(), ske
 }
 
 fn receive(root: &Path, passes: usize, mut stream: UnixStream) -> Result<(), skep_mirror::Error> {
-    let (progress, began) = (Progress::default(), Instant::now());
+    let progress = Progress::default();
+    let began = Instant::now();
     let mut replica = Replica::open(root, &progress)?;
     replica.describe(&mut stream)?;
     println!("{:.2?}: inventory", began.elapsed());

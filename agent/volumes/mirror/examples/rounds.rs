@@ -20,9 +20,11 @@ fn main() -> Outcome {
     let [source, scratch, rounds, seconds, freeze, thaw, standby @ ..] = arguments.as_slice() else {
         return Err("usage: rounds SOURCE SCRATCH ROUNDS SECONDS FREEZE THAW [STANDBY]".into());
     };
-    let (rounds, interval): (u32, _) = (rounds.parse()?, Duration::from_secs(seconds.parse()?));
+    let rounds: u32 = rounds.parse()?;
+    let interval = Duration::from_secs(seconds.parse()?);
     std::fs::create_dir(scratch)?;
-    let ((mut stream, far), progress) = (UnixStream::pair()?, Progress::default());
+    let (mut stream, far) = UnixStream::pair()?;
+    let progress = Progress::default();
     let (dir, kept) = standby.first().map_or((Path::new(scratch).join("empty"), 0), |dir| (PathBuf::from(dir), rounds));
     let receiver = std::thread::spawn(move || receive(&dir, kept, far).inspect_err(|error| eprintln!("{error}")));
     let tracing = std::env::var_os("UNTRACED").is_none().then(Tracing::default);
@@ -30,7 +32,8 @@ fn main() -> Outcome {
     primary.untraced().inspect(|why| eprintln!("{why}"));
     for round in 1..=rounds {
         std::thread::sleep(interval);
-        let (began, before) = (Instant::now(), progress.bytes());
+        let began = Instant::now();
+        let before = progress.bytes();
         primary.prepare(&mut stream, &progress)?;
         let frozen = Instant::now();
         shell(freeze)?;

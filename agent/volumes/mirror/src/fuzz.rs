@@ -24,8 +24,10 @@ pub fn check(input: &[u8], scratch: &Path) {
 }
 
 pub(crate) fn check_stream(stream: &[u8], scratch: &Path) {
-    let (root, outside) = (scratch.join("root"), scratch.join("outside"));
-    let (copy, standby) = (scratch.join("copy"), scratch.join("standby"));
+    let root = scratch.join("root");
+    let outside = scratch.join("outside");
+    let copy = scratch.join("copy");
+    let standby = scratch.join("standby");
     let victim = outside.join("file");
     let prepare = || {
         fs::create_dir(&standby)?;
@@ -47,7 +49,8 @@ pub(crate) fn check_stream(stream: &[u8], scratch: &Path) {
             fs::read(&victim).ok(),
         )
     };
-    let (before, progress) = (state(), Progress::default());
+    let before = state();
+    let progress = Progress::default();
     if let Ok(mut source) = Source::open(&root, &mut &*stream) {
         _ = source.pass(Pass::Last, &mut std::io::sink(), &progress);
     }
@@ -91,7 +94,8 @@ fn inventory_seed() -> Result<Vec<u8>, Error> {
 }
 
 fn pass_seed() -> Result<Vec<u8>, Error> {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     let close = |mode| Record::Close { attributes: Attributes { uid, gid, mode, ..Attributes::default() } };
     let records = [
         Record::Begin { kind: Pass::Last, files: 4, size: 0 },

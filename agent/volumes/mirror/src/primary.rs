@@ -59,7 +59,8 @@ impl Primary {
         for root in roots {
             has_clones = has_clones && can_clone(&Root::open(root)?, &dir)?;
         }
-        let (mut sources, mut clones) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut clones = Vec::new();
         for (index, root) in roots.iter().enumerate() {
             if has_clones {
                 let dir = scratch.join(index.to_string());
@@ -102,7 +103,8 @@ impl Primary {
             return LocalCopy::catch_up(&mut self.clones, progress);
         }
         for source in &mut self.sources {
-            let (live, mut spool) = (source.pass(Pass::Live, out, progress)?, Spool::new(&self.scratch));
+            let live = source.pass(Pass::Live, out, progress)?;
+            let mut spool = Spool::new(&self.scratch);
             let capture = source.traced.is_some().then(|| Capture::begin(live, &mut spool)).transpose()?;
             self.spools.push((spool, capture));
         }

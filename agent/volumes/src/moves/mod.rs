@@ -33,7 +33,9 @@ pub struct Mover {
 impl Mover {
     /// Follows the orders until `cancel`.
     pub async fn run(self, cancel: CancellationToken) {
-        let (mut orders, this, mut workers) = (self.orders.clone(), Arc::new(self), Workers::default());
+        let mut orders = self.orders.clone();
+        let this = Arc::new(self);
+        let mut workers = Workers::default();
         let mut _collector = this.collect();
         this.report_epochs().await;
         loop {
@@ -106,7 +108,8 @@ impl Mover {
 
     /// Returns only after a failure: the offer lasts as long as the order.
     async fn send(&self, volume: &AssignedVolume) -> Result<TransferStage, TransferError> {
-        let (name, epoch) = (&*volume.name, volume.epoch);
+        let name = &*volume.name;
+        let epoch = volume.epoch;
         self.store.open(name, epoch).await?;
         let _offer = self.store.offer(name, epoch, peer(volume)?.node).await?;
         self.last_pass_due(volume).await;

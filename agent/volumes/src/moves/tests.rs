@@ -73,7 +73,8 @@ async fn first_report(store: Store) -> (TransferStage, u64) {
     let (assign, orders) = watch::channel(Some(Arc::new(orders)));
     let (describe, mut description) = watch::channel(NodeDescription::default());
     let mover = Mover { store: Arc::new(store), executor: FakeNode::new(Duration::ZERO), orders, describe };
-    let (_running, began) = (AbortOnDropHandle::new(tokio::spawn(mover.run(CancellationToken::new()))), Instant::now());
+    let _running = AbortOnDropHandle::new(tokio::spawn(mover.run(CancellationToken::new())));
+    let began = Instant::now();
     let stage = description.wait_for(|d| d.transfer("data", 7).is_some()).await.unwrap().transfers[0].stage;
     assign.send_replace(Some(Arc::default()));
     description.wait_for(|d| d.transfers.is_empty()).await.unwrap();

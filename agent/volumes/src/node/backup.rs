@@ -53,8 +53,8 @@ impl Drop for Shown<'_> {
 impl NodeCopies {
     pub(super) async fn run_backup(&self, order: &BackupOrder, barrier: Barrier) -> Vec<TransferReport> {
         // Two backups on several nodes could each have its turn on one, and wait for the other. They take it for the upload.
-        let (_turn, mut mirrors) =
-            (OptionFuture::from(order.moment.is_none().then(|| self.turn(order))).await, Vec::new());
+        let _turn = OptionFuture::from(order.moment.is_none().then(|| self.turn(order))).await;
+        let mut mirrors = Vec::new();
         // They are sorted, so two runs cannot wait for each other.
         for volume in &order.volumes {
             mirrors.push(self.mirrors.lock(volume.name.clone()).await);
@@ -113,7 +113,7 @@ impl NodeCopies {
             keep: ordered.keep,
             ..fixed(&source.content, order.sequence, source.labels.clone())
         };
-        let mut saves = Vec::from_iter(sources.iter().zip(&order.volumes).map(save));
+        let mut saves: Vec<_> = sources.iter().zip(&order.volumes).map(save).collect();
         // A volume at rest needs no copy, unless a container starts during the backup.
         if let ([volume], [save]) = (&order.volumes[..], &saves[..])
             && order.moment.is_none()
@@ -130,7 +130,9 @@ impl NodeCopies {
         }
         let mut after = After::default();
         let mut dumps = self.run_hooks(order, &mut after, warnings).await?;
-        let (runner, limit, cancel) = (runner.clone(), order.capture.max_pause, Cancel::default());
+        let runner = runner.clone();
+        let limit = order.capture.max_pause;
+        let cancel = Cancel::default();
         let progress = Arc::clone(&cancel.0);
         let capture = blocking(move || {
             let _held = held;
@@ -146,8 +148,8 @@ impl NodeCopies {
         if !order.capture.is_live {
             after.run().await?;
         }
-        let (_turn, mut results) =
-            (OptionFuture::from(order.moment.is_some().then(|| self.turn(order))).await, Vec::new());
+        let _turn = OptionFuture::from(order.moment.is_some().then(|| self.turn(order))).await;
+        let mut results = Vec::new();
         for (volume, save) in order.volumes.iter().zip(saves) {
             let dump = dumps.remove(&volume.name);
             let saved =
@@ -165,7 +167,8 @@ impl NodeCopies {
         after: &mut After,
         warnings: &mut Vec<String>,
     ) -> Result<BTreeMap<String, tempfile::TempPath>, String> {
-        let (runner, mut dumps) = (&self.volumes.runner, BTreeMap::new());
+        let runner = &self.volumes.runner;
+        let mut dumps = BTreeMap::new();
         for hooks in &order.hooks {
             let Some(mut hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, &order.volumes)? else {
                 warnings.extend(skipped_dump(hooks));
@@ -203,13 +206,17 @@ impl NodeCopies {
     /// Makes the volume's replica the data of the restore.
     pub(super) async fn fetch_origin(&self, order: &RestoreOrder) -> Result<(), TransferError> {
         let lock = Arc::new(self.volumes.locks.lock(order.name.clone()).await);
-        let (volumes, name, epoch) = (self.volumes.runner.volumes.clone(), order.name.clone(), order.epoch);
+        let volumes = self.volumes.runner.volumes.clone();
+        let name = order.name.clone();
+        let epoch = order.epoch;
         let dir = volumes.copy_dir(Shelf::Replicas, &name).map_err(permanent)?;
         if volumes.sealed_at(&name) == Some(epoch) || volumes.is_complete_copy(&dir, epoch) {
             return Ok(());
         }
         super::paths::check_only_tasks(&self.volumes.runner, &name)?;
-        let (held, cleared, cleared_name) = (Arc::clone(&lock), volumes.clone(), name.clone());
+        let held = Arc::clone(&lock);
+        let cleared = volumes.clone();
+        let cleared_name = name.clone();
         let clear = blocking(move || {
             let _held = held;
             cleared.remove_copy(Shelf::Replicas, &cleared_name).map_err(permanent)?;
@@ -286,7 +293,9 @@ async fn copy_snapshot(
     dir: PathBuf,
     held: Arc<impl Send + Sync + 'static>,
 ) -> Result<Labels, TransferError> {
-    let (volumes, origin, cancel) = (volumes.clone(), order.origin.clone(), Cancel::default());
+    let volumes = volumes.clone();
+    let origin = order.origin.clone();
+    let cancel = Cancel::default();
     let progress = Arc::clone(&cancel.0);
     let copy = blocking(move || {
         let _held = held;

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_new_epoch_keeps_the_last_grant_and_a_grant_alone_is_no_record() {
-        let (dir, long_ago) = (tempfile::tempdir().unwrap(), Timestamp(1));
+        let dir = tempfile::tempdir().unwrap();
+        let long_ago = Timestamp(1);
         record_grant(dir.path());
         assert_eq!(read(dir.path(), long_ago), None);
         fs::write(dir.path().join(FILE), [7u64, 5001].map(u64::to_le_bytes).as_flattened()).unwrap();

@@ -94,7 +94,8 @@ impl NodeCopies {
     }
 
     pub(super) async fn remove_mirror(&self, name: String) -> Result<(), TransferError> {
-        let (lock, volumes) = (self.mirrors.lock(name.clone()).await, self.volumes.runner.volumes.clone());
+        let lock = self.mirrors.lock(name.clone()).await;
+        let volumes = self.volumes.runner.volumes.clone();
         blocking(move || {
             let _lock = lock;
             volumes.remove_copy(Shelf::Mirrors, &name).map_err(permanent)
@@ -108,7 +109,8 @@ impl NodeCopies {
         first: &str,
         work: impl FnOnce(&Volumes) -> Result<T, TransferError> + Send + 'static,
     ) -> Result<T, TransferError> {
-        let (lock, volumes) = (self.standbys.lock(first.to_owned()).await, self.volumes.runner.volumes.clone());
+        let lock = self.standbys.lock(first.to_owned()).await;
+        let volumes = self.volumes.runner.volumes.clone();
         blocking(move || {
             let _lock = lock;
             work(&volumes)
@@ -124,13 +126,15 @@ impl CopyStore for NodeCopies {
     }
 
     async fn leased(&self) -> Vec<String> {
-        let (_settled, runner) = (self.leasing.lock().await, &self.volumes.runner);
+        let _settled = self.leasing.lock().await;
+        let runner = &self.volumes.runner;
         runner.volumes.list().into_iter().map(|volume| volume.name).filter(|name| runner.requires_lease(name)).collect()
     }
 
     async fn require_lease(&self, name: &str, is_required: bool) -> Result<(), TransferError> {
-        let (lock, runner, name) =
-            (Arc::clone(&self.leasing).lock_owned().await, self.volumes.runner.clone(), name.to_owned());
+        let lock = Arc::clone(&self.leasing).lock_owned().await;
+        let runner = self.volumes.runner.clone();
+        let name = name.to_owned();
         // A task of its own, so that it is not left half done.
         let change = skep_io::task::spawn(async move {
             let _lock = lock;
@@ -146,7 +150,8 @@ impl CopyStore for NodeCopies {
     async fn watch_disk(&self, name: &str) {
         let mut failure = None;
         loop {
-            let (volumes, own) = (self.volumes.runner.volumes.clone(), name.to_owned());
+            let volumes = self.volumes.runner.volumes.clone();
+            let own = name.to_owned();
             let check = move || {
                 if let Err(error) = volumes.fill_reserve() {
                     tracing::debug!(%error, "no space is held back for a handover from a full disk");
@@ -167,7 +172,8 @@ impl CopyStore for NodeCopies {
     }
 
     fn offer_rounds(&self, volumes: &[String], standby: StandbyPeer, max_pause: Duration) -> Box<dyn Send> {
-        let (runner, volumes) = (self.volumes.runner.clone(), volumes.to_vec());
+        let runner = self.volumes.runner.clone();
+        let volumes = volumes.to_vec();
         let rounds = Arc::new(Rounds {
             runner,
             volumes,
@@ -193,7 +199,8 @@ impl CopyStore for NodeCopies {
     }
 
     async fn adopt_copies(&self, names: &[String], taken: Vec<String>) -> Result<(), TransferError> {
-        let (group, own) = (names.to_vec(), names[0].clone());
+        let group = names.to_vec();
+        let own = names[0].clone();
         let found = self.on_standby(&names[0], move |volumes| follow::find_earlier(volumes, &group, &taken)).await?;
         let Some(earlier) = found else { return Ok(()) };
         let lock = self.standbys.lock(earlier.clone()).await;
@@ -227,7 +234,8 @@ impl CopyStore for NodeCopies {
         let group = names.to_vec();
         self.on_standby(&names[0], move |volumes| follow::recover(volumes, &group)).await?;
         let owner = self.volumes.peers.channel(owner).map_err(|error| TransferError::Connection(error.to_string()))?;
-        let (lock, volumes) = (self.standbys.lock(names[0].clone()).await, self.volumes.runner.volumes.clone());
+        let lock = self.standbys.lock(names[0].clone()).await;
+        let volumes = self.volumes.runner.volumes.clone();
         Ok(Box::new(NodeFollower::open(volumes, names.to_vec(), epoch, owner, self.scrubs.clone(), lock).await?))
     }
 
@@ -250,7 +258,8 @@ impl CopyStore for NodeCopies {
 
     async fn promote(&self, names: &[String], epoch: u64) -> Result<(), TransferError> {
         for name in names {
-            let (group, lock) = (names[0].clone(), self.standbys.lock(names[0].clone()).await);
+            let group = names[0].clone();
+            let lock = self.standbys.lock(names[0].clone()).await;
             let promote = move |runner: &Runner, name: &str| {
                 let _lock = lock;
                 if is_in_use(runner, name) {
@@ -278,7 +287,8 @@ impl CopyStore for NodeCopies {
     }
 
     async fn replace(&self, order: &RestoreOrder) -> Result<bool, TransferError> {
-        let (name, epoch) = (&*order.name, order.epoch);
+        let name = &*order.name;
+        let epoch = order.epoch;
         if let Some(path) = &order.folder {
             return self.replace_path(order, path).await.map(|()| true);
         }

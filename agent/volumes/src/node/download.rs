@@ -80,7 +80,8 @@ impl NodeDownload {
         };
         let wrap = |data| PullRequest { data, ..PullRequest::default() };
         let mut pipe = Pipe::new(answers.map_ok(|answer| answer.data).boxed(), requests, wrap, this.cancel.clone());
-        let (name, progress) = (name.to_owned(), Arc::clone(&this.progress));
+        let name = name.to_owned();
+        let progress = Arc::clone(&this.progress);
         let opened = blocking(move || {
             let content = volumes.prepare_replica(&name).map_err(permanent)?;
             let replica = Replica::open(&content, &progress).map_err(permanent)?;
@@ -101,12 +102,14 @@ impl NodeDownload {
             .take()
             .ok_or_else(|| TransferError::Connection("the connection was closed after a failed pass".into()))?;
         let mut working = std::pin::pin!(blocking(move || work(&mut receiver).map(|()| receiver)));
-        let (began, before) = (Instant::now(), self.progress.bytes());
+        let began = Instant::now();
+        let before = self.progress.bytes();
         loop {
             let done = tokio::time::timeout(PROGRESS_INTERVAL, &mut working).await.ok().transpose()?;
-            let (bytes, milliseconds) =
-                (self.progress.bytes(), u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
-            (self.shown.bytes, self.shown.size) = (bytes, self.progress.size());
+            let bytes = self.progress.bytes();
+            let milliseconds = u64::try_from(began.elapsed().as_millis()).unwrap_or(0);
+            self.shown.bytes = bytes;
+            self.shown.size = self.progress.size();
             self.shown.bytes_per_second = bytes.saturating_sub(before).saturating_mul(1000) / milliseconds.max(1);
             if done.is_some() {
                 self.passes += 1;
@@ -128,7 +131,8 @@ impl Download for NodeDownload {
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(), TransferError> {
-        let (volumes, name) = (self.volumes.clone(), self.name.clone());
+        let volumes = self.volumes.clone();
+        let name = self.name.clone();
         let finish = move |receiver: &mut Receiver| {
             receiver.pass(LAST_PASS, Pass::Last)?;
             volumes.install_replica(&name, receiver.epoch, receiver.labels.clone()).map_err(permanent)

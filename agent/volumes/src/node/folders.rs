@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn a_node_reaches_only_the_repository_of_its_order() {
         let client = |node, repository: &str| FolderClient { node: NodeId(node), repository: repository.into() };
-        let (folders, clients) = (Folders::default(), vec![client(1, ""), client(2, "volumes/db")]);
+        let folders = Folders::default();
+        let clients = vec![client(1, ""), client(2, "volumes/db")];
         folders.set(&[ServedFolder { target: "near".into(), path: "/srv".into(), clients }]);
         let admits = |request, node| folders.admit(request, NodeId(node)).is_some();
         assert!(admits("near/cluster", 1) && admits("near/volumes/db", 2));

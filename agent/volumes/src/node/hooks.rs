@@ -161,7 +161,8 @@ impl Hooked {
     /// Starts the command, and writes its standard output to `file`. Returns the end of its other output.
     async fn read(&self, id: &str, mut file: Option<tokio::fs::File>) -> Result<Vec<u8>, String> {
         let attached = self.engine.exec_start(id, false, false, None).await.map_err(|error| chain(&error))?;
-        let (mut output, mut said) = (attached.ok_or("it has no output")?.output, Vec::new());
+        let mut output = attached.ok_or("it has no output")?.output;
+        let mut said = Vec::new();
         let copied = async {
             while let Some(chunk) = output.next().await.transpose()? {
                 match file.as_mut().filter(|_| chunk.stream == OutputStream::Stdout) {
@@ -187,7 +188,7 @@ impl Hooked {
     /// Also the processes that the shell has started.
     async fn kill(&self, id: &str) {
         let running = self.engine.exec(id).await.ok().filter(|exec| exec.running);
-        let mut pids = Vec::from_iter(running.and_then(|exec| Pid::from_raw(exec.pid.try_into().ok()?)));
+        let mut pids: Vec<_> = running.and_then(|exec| Pid::from_raw(exec.pid.try_into().ok()?)).into_iter().collect();
         while let Some(pid) = pids.pop() {
             // These fail if the process has already exited. A stopped one starts no other.
             _ = kill_process(pid, Signal::STOP);

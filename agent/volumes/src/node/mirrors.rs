@@ -49,8 +49,8 @@ impl Source {
                 (volume.mountpoint, volume.labels.into_iter().chain(ordered.labels.clone()).collect(), Found::Folder)
             }
         };
-        let (name, is_live) =
-            (ordered.name.clone(), found == Found::Folder && (ordered.is_live || order.capture.is_live));
+        let name = ordered.name.clone();
+        let is_live = found == Found::Folder && (ordered.is_live || order.capture.is_live);
         Ok(Self {
             mounted: ordered.folder.clone().unwrap_or_else(|| name.clone()),
             name,
@@ -70,8 +70,10 @@ pub fn capture(
     barrier: &Barrier,
     progress: &Progress,
 ) -> Result<(Timestamp, Vec<Option<PathBuf>>), TransferError> {
-    let (mut copies, mut files, mut frozen, mut folders) =
-        (Vec::new(), Vec::new(), Vec::new(), vec![None; sources.len()]);
+    let mut copies = Vec::new();
+    let mut files = Vec::new();
+    let mut frozen = Vec::new();
+    let mut folders = vec![None; sources.len()];
     for (source, folder) in sources.iter().zip(&mut folders).filter(|(source, _)| !source.is_live) {
         let dir = runner.volumes.use_copy(Shelf::Mirrors, &source.name).map_err(permanent)?;
         if source.found == Found::Folder {
@@ -80,7 +82,9 @@ pub fn capture(
         } else {
             let single = folder.insert(dir.join("single"));
             fs::create_dir_all(&single).map_err(permanent)?;
-            files.extend((source.found == Found::File).then(|| (&source.content, single.join(SINGLE_FILE))));
+            if source.found == Found::File {
+                files.push((&source.content, single.join(SINGLE_FILE)));
+            }
         }
         frozen.extend(paths::mounted_as(runner, &source.mounted));
     }
@@ -91,7 +95,9 @@ pub fn capture(
             break;
         }
     }
-    let (at, mut copied, mut is_together) = (skep_identity::clock::now(), Ok(()), true);
+    let at = skep_identity::clock::now();
+    let mut copied = Ok(());
+    let mut is_together = true;
     let paused = while_frozen(runner, &frozen, limit, || {
         let barrier = barrier.clone();
         let others = skep_io::task::spawn(async move { timeout(limit, barrier.all_frozen()).await });

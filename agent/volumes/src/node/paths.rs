@@ -111,7 +111,8 @@ impl NodeCopies {
         path: &str,
         work: impl FnOnce(Swap) -> io::Result<T> + Send + 'static,
     ) -> Result<T, TransferError> {
-        let (path, epoch) = (path.to_owned(), order.epoch);
+        let path = path.to_owned();
+        let epoch = order.epoch;
         let work = move |runner: &Runner, _: &str| {
             let swap = look_at(runner, &path).and_then(|(real, _)| Swap::of(real, epoch));
             swap.and_then(work).map_err(|error| TransferError::Permanent(format!("cannot restore {path}: {error}")))
@@ -132,8 +133,8 @@ impl Swap {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         let (place, start) =
             if is_mount_point { (&*path, REPLACED.to_owned()) } else { (parent, format!("{}.", name.display())) };
-        let (stages, replaced) =
-            (place.join(format!("{STAGE}{}", name.display())), place.join(start + &replaced_name(epoch)));
+        let stages = place.join(format!("{STAGE}{}", name.display()));
+        let replaced = place.join(start + &replaced_name(epoch));
         Ok(Self { stage: stages.join(epoch.to_string()), stages, replaced, is_mount_point, path })
     }
 

@@ -201,7 +201,8 @@ impl Repositories for Workers {
         keep: Retention,
     ) -> Result<(Backup, Result<(), String>), String> {
         let save = async {
-            let (Backup { sequence, at, labels, lineage, .. }, memory) = (backup, scratch()?);
+            let Backup { sequence, at, labels, lineage, .. } = backup;
+            let memory = scratch()?;
             let folder = match content {
                 Content::Secret(bytes) => {
                     tokio::fs::write(memory.path().join(STATE_FILE), bytes).await.map(|()| memory.path().to_owned())?

@@ -81,7 +81,8 @@ impl NodeVolumes {
         work: impl FnOnce(&Runner, &str) -> Result<T, TransferError> + Send + 'static,
     ) -> Result<T, TransferError> {
         let locks = (self.locks.lock(name.to_owned()).await, self.runner.lock_volume(name).await);
-        let (runner, name) = (self.runner.clone(), name.to_owned());
+        let runner = self.runner.clone();
+        let name = name.to_owned();
         blocking(move || {
             let _locks = locks;
             work(&runner, &name)

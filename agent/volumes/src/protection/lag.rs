@@ -57,7 +57,9 @@ mod tests {
 
     #[test]
     fn the_bound_stays_above_the_age_and_the_worst_is_remembered_for_a_day() {
-        let (mut meter, start, seconds) = (Meter::default(), Instant::now(), Duration::from_secs);
+        let mut meter = Meter::default();
+        let start = Instant::now();
+        let seconds = Duration::from_secs;
         let mut read = |copy, now| {
             let lag = meter.read(start + seconds(copy), seconds(10), start + seconds(now));
             (lag.bound.as_secs(), lag.worst.as_secs())
@@ -72,7 +74,8 @@ mod tests {
 
     #[test]
     fn the_rounding_never_makes_a_copy_too_old() {
-        let (seconds, lag) = (Duration::from_secs, |bound| Lag { bound, worst: bound });
+        let seconds = Duration::from_secs;
+        let lag = |bound| Lag { bound, worst: bound };
         assert!(!lag(Lag::step(seconds(200))).exceeds(seconds(250)));
         assert!(!lag(Lag::step(seconds(299))).exceeds(seconds(300)));
         assert!(lag(Lag::step(seconds(300))).exceeds(seconds(300)));

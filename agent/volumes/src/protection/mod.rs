@@ -60,7 +60,9 @@ impl Protector {
     pub async fn run(mut self, mut remembered: Remembered, cancel: CancellationToken) {
         let (stored, orders) = watch::channel(remembered.orders());
         let mut received = std::mem::replace(&mut self.orders, orders);
-        let (this, mut workers, mut _collector) = (Arc::new(self), Workers::default(), None);
+        let this = Arc::new(self);
+        let mut workers = Workers::default();
+        let mut _collector = None;
         remembered.orders().into_iter().for_each(|orders| workers.start(this.workers_for(&orders)));
         loop {
             let current = received.borrow_and_update().clone();
@@ -88,7 +90,9 @@ impl Protector {
         let mut wanted = Wanted::new();
         for order in orders.primaries.iter().filter(|order| !order.volumes.is_empty()) {
             let standbys = order.standbys.iter().map(|standby| (standby.peer.node, standby.epoch)).collect();
-            let (volumes, is_leased, max_pause) = (order.volumes.clone(), order.is_leased, order.max_pause);
+            let volumes = order.volumes.clone();
+            let is_leased = order.is_leased;
+            let max_pause = order.max_pause;
             wanted.insert(
                 Key::Primary { volumes, standbys, is_leased, max_pause },
                 Arc::clone(self).lead(order.clone()).boxed(),
@@ -153,9 +157,8 @@ impl Protector {
     }
 
     async fn back_up(self: Arc<Self>, order: BackupOrder) {
-        let reports = Vec::from_iter(
-            order.volumes.iter().map(|volume| Report::new(&self.describe, &volume.name, order.sequence)),
-        );
+        let reports: Vec<_> =
+            order.volumes.iter().map(|volume| Report::new(&self.describe, &volume.name, order.sequence)).collect();
         let (barrier, mut stages) = Barrier::new(self.orders.clone(), &order);
         let report_stages = async {
             while let Some(stage) = stages.recv().await {

@@ -71,7 +71,12 @@ impl StandbyGrants {
     pub fn grant(&self, epoch: u64, caller: NodeId) -> bool {
         let mut all = self.lock();
         let grantor = all.get_mut(&epoch).filter(|grantor| grantor.owner == Some(caller));
-        grantor.map(|grantor| (grantor.last, grantor.has_granted) = (Instant::now(), true)).is_some()
+        grantor
+            .map(|grantor| {
+                grantor.last = Instant::now();
+                grantor.has_granted = true;
+            })
+            .is_some()
     }
 
     /// An earlier run of the daemon may have granted until now.
@@ -115,7 +120,7 @@ impl Protector {
         let rounds = Rounds { report, copied, succeed, hurry };
         let copy = async {
             let groups = |orders: &Arc<VolumeOrders>| {
-                Some(Vec::from_iter(orders.standbys.iter().filter_map(|order| order.volumes.first().cloned())))
+                Some(orders.standbys.iter().filter_map(|order| order.volumes.first().cloned()).collect::<Vec<_>>())
             };
             if let Err(error) = self.store.adopt_copies(&first.volumes, wait_for(&self.orders, groups).await).await {
                 warn!(volume = first.volumes[0], %error, "a standby cannot use its earlier copies");
@@ -162,8 +167,9 @@ impl Protector {
 
     /// An owner that only the managers have lost can send all that it has, once its lease has frozen the containers.
     async fn await_last_round(&self, owner: TransferPeer, rounds: &Rounds) {
-        let (frozen, mut copies, mut succeed) =
-            (Instant::now() + LEASE_WAIT, rounds.copied.subscribe(), rounds.succeed.subscribe());
+        let frozen = Instant::now() + LEASE_WAIT;
+        let mut copies = rounds.copied.subscribe();
+        let mut succeed = rounds.succeed.subscribe();
         let is_sent = async {
             sleep_until(frozen).await;
             rounds.hurry.notify_one();
@@ -298,7 +304,8 @@ impl Protector {
     }
 
     async fn take_over(&self, order: &StandbyOrder, epoch: u64, grants: &Registration<'_>) -> ! {
-        let (name, last_grant) = (&order.volumes[0], grants.update(|grantor| grantor.owner = None));
+        let name = &order.volumes[0];
+        let last_grant = grants.update(|grantor| grantor.owner = None);
         let report = Report::new(&self.describe, name, epoch);
         if !order.is_promoted {
             let copy = self.store.standby_copy(&order.volumes).await;

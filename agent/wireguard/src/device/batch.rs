@@ -56,7 +56,8 @@ impl Batch {
     /// Appends a packet and returns the buffer for its data. None if the batch has no space left: send it first.
     pub fn push(&mut self, plain: usize) -> Option<&mut [u8]> {
         let size = padded(plain, self.mtu);
-        let (start, len) = (self.end, size + TRANSPORT_OVERHEAD);
+        let start = self.end;
+        let len = size + TRANSPORT_OVERHEAD;
         let data = self.buffer.get_mut(start..start + len)?;
         let data = &mut data[TRANSPORT_HEADER..TRANSPORT_HEADER + size];
         // The buffer is reused, and padding must be zero (paper, section 5.4.6).
@@ -85,7 +86,8 @@ impl Batch {
     pub fn wire(&self, grouped: bool) -> (&[u8], Vec<Datagrams>) {
         let mut groups: Vec<Datagrams> = Vec::with_capacity(self.messages.len());
         for message in &self.messages {
-            if let Some(group) = groups.last_mut().filter(|_| grouped)
+            if let Some(group) = groups.last_mut()
+                && grouped
                 && group.len % group.segment == 0
                 && group.len / group.segment < MAX_GROUP_PACKETS
                 && message.len <= group.segment

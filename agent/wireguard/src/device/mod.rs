@@ -126,7 +126,9 @@ impl Device {
         let (tap, offload) = tap::open(&options.name, options.mtu, tuning.offload.tap)
             .map_err(|(step, source)| Error::Interface { name: options.name.clone(), step, source })?;
         let offloads = Offloads { tap: offload, udp_segment: socket.udp_segment, udp_gro: socket.udp_gro };
-        let (name, listen, mtu) = (options.name.clone(), socket.listen, options.mtu);
+        let name = options.name.clone();
+        let listen = socket.listen;
+        let mtu = options.mtu;
         let mut device = Device::new(Parts { name, listen, mtu, tap, udp: socket.fd, offloads, tuning })?;
         device.start()?;
         Ok(device)

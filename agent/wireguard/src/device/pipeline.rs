@@ -225,7 +225,8 @@ impl<J> Finishing<'_, J> {
         if !matches!(state.slots.front(), Some(Slot::Done(_))) {
             // The check of the first slot and the release of the right happen under one lock. Otherwise a thread that
             // marks the first job as done in between would assume that another thread finishes it.
-            (state.is_finishing, self.is_over) = (false, true);
+            state.is_finishing = false;
+            self.is_over = true;
             return None;
         }
         let Some(Slot::Done(job)) = state.slots.pop_front() else { return None };

@@ -89,7 +89,10 @@ impl Coalescer {
         let group = &mut self.groups[self.used];
         self.used += 1;
         group.parts.clear();
-        (group.layout, group.total, group.is_open, group.push) = (layout, range.len(), layout.is_some(), 0);
+        group.layout = layout;
+        group.total = range.len();
+        group.is_open = layout.is_some();
+        group.push = 0;
         if let Some(layout) = layout {
             let packet = &buffer[range.clone()];
             group.segment = packet.len() - layout.payload;
@@ -183,7 +186,8 @@ impl Group {
     /// Appends a packet of the same flow if all of its other header fields can be restored from those of the first
     /// packet.
     fn append(&mut self, buffer: &[u8], range: &Range<usize>, layout: &Layout) -> bool {
-        let (first, packet) = (self.first(buffer), &buffer[range.clone()]);
+        let first = self.first(buffer);
+        let packet = &buffer[range.clone()];
         let data = packet.len() - layout.payload;
         let fits = data <= self.segment && self.total + data <= MAX_BYTES && self.parts.len() < MAX_PARTS;
         let same = |range: Range<usize>| first[range.clone()] == packet[range];
@@ -223,7 +227,8 @@ impl Group {
 
 /// Changes the headers of the first packet into those of the whole group.
 fn finish_headers(first: &mut [u8], layout: &Layout, group: &Group, vnet: &mut [u8; VNET_HEADER]) {
-    let (at, total) = (layout.transport, group.total);
+    let at = layout.transport;
+    let total = group.total;
     let v6 = first[layout.net] >> 4 == 6;
     let outer_v6 = first[0] >> 4 == 6;
     put_len(first, layout.net, total);

@@ -50,7 +50,9 @@ impl<'a> Segmenter<'a> {
                 if let Some(tunnel) = gso.tunnel {
                     put(packet, tunnel.outer_transport + 6, 0);
                 }
-                (segmenter.gso, segmenter.headers, segmenter.done) = (Some(gso), headers, headers);
+                segmenter.gso = Some(gso);
+                segmenter.headers = headers;
+                segmenter.done = headers;
             }
         }
         segmenter.packet = packet;
@@ -122,7 +124,8 @@ fn checksum_at(kind: Kind) -> usize {
 
 /// Updates the copied headers for segment `index`, which starts `before` bytes into the data.
 fn update_headers(packet: &mut [u8], gso: &Gso, index: usize, before: usize, is_first: bool, is_last: bool) {
-    let (at, len) = (gso.transport, packet.len());
+    let at = gso.transport;
+    let len = packet.len();
     let net = gso.tunnel.map_or(0, |tunnel| tunnel.inner_net);
     put_ip(packet, net, index);
     let protocol = match gso.kind {

@@ -305,7 +305,8 @@ proptest! {
         offsets in proptest::collection::vec(0u16..200, 6), shape in shapes(), len in 0usize..400,
     ) {
         let mut header = [0; VNET_HEADER];
-        (header[0], header[1]) = (flags, kind);
+        header[0] = flags;
+header[1] = kind;
         for (at, value) in [4, 6, 8, 18, 20, 22].into_iter().zip(&offsets) {
             header[at..at + 2].copy_from_slice(&value.to_le_bytes());
         }

@@ -59,7 +59,9 @@ impl Offload {
     pub fn parse(header: &[u8; VNET_HEADER]) -> Option<Offload> {
         let at = |i: usize| usize::from(u16::from_le_bytes([header[i], header[i + 1]]));
         let inside = |offset: usize| offset.checked_sub(ETHERNET);
-        let (flags, kind, segment) = (header[0], header[1], at(4));
+        let flags = header[0];
+        let kind = header[1];
+        let segment = at(4);
         let kind = match kind & !(GSO_ECN | GSO_TUNNEL_IPV4 | GSO_TUNNEL_IPV6) {
             0 if flags & NEEDS_CSUM != 0 => return Some(Offload::Checksum { start: inside(at(6))?, offset: at(8) }),
             0 => return Some(Offload::None),
@@ -101,7 +103,8 @@ pub fn put_gso(header: &mut [u8; VNET_HEADER], gso: &Gso, headers: usize, v6: bo
             flags |= TUNNEL_CSUM;
         }
     }
-    (header[0], header[1]) = (flags, kind);
+    header[0] = flags;
+    header[1] = kind;
 }
 
 #[cfg(test)]

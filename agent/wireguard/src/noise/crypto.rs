@@ -103,7 +103,8 @@ pub fn xseal(key: &[u8; 32], nonce: &[u8; 24], plain: &[u8; 16], associated: &[u
 
 /// Decrypts the output of [`xseal`].
 pub fn xopen(key: &[u8; 32], nonce: &[u8; 24], sealed: &[u8; 32], associated: &[u8; 16]) -> Option<[u8; 16]> {
-    let (mut text, mut tag) = ([0; 16], [0; 16]);
+    let mut text = [0; 16];
+    let mut tag = [0; 16];
     text.copy_from_slice(&sealed[..16]);
     tag.copy_from_slice(&sealed[16..]);
     XChaCha20Poly1305::new(key.into())

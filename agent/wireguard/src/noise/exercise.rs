@@ -23,11 +23,13 @@ fn identity(number: u8) -> Identity {
 
 fn handle(bytes: &[u8]) -> Option<()> {
     let message = Message::parse(bytes)?;
-    let (own, ephemeral) = (identity(1), StaticSecret::from([3; 32]));
-    let (pair, public) = (own.pair(identity(2).public(), None)?, own.public().to_bytes());
+    let own = identity(1);
+    let ephemeral = StaticSecret::from([3; 32]);
+    let pair = own.pair(identity(2).public(), None)?;
+    let public = own.public().to_bytes();
     if matches!(message, Message::Initiation(_) | Message::Response(_)) {
-        let (cookies, from) =
-            (CookieIssuer::new(&public, [4; 32], Duration::ZERO), SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
+        let cookies = CookieIssuer::new(&public, [4; 32], Duration::ZERO);
+        let from = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         if has_mac1(bytes, &own.mac1_key) && !cookies.has_mac2(bytes, from) {
             cookies.reply(bytes, from, [5; 24]);
         }

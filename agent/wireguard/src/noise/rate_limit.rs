@@ -55,7 +55,8 @@ impl HandshakeLimiter {
     /// Decides about one message. `has_cookie` is only called under load.
     pub fn check(&mut self, from: SocketAddr, now: Duration, has_cookie: impl FnOnce() -> bool) -> Verdict {
         if now.saturating_sub(self.since) >= WINDOW {
-            (self.since, self.count) = (now, 0);
+            self.since = now;
+            self.count = 0;
             self.remove_full_buckets(now);
         }
         self.count = self.count.saturating_add(1);

@@ -35,7 +35,8 @@ impl Replay {
         }
         if number >= self.next {
             // The words between the newest one and that of this counter contain bits of an earlier round.
-            let (newest, target) = (self.next.saturating_sub(1) / 64, number / 64);
+            let newest = self.next.saturating_sub(1) / 64;
+            let target = number / 64;
             for step in 1..=(target - newest).min(WORDS as u64) {
                 self.words[((newest + step) % WORDS as u64) as usize] = 0;
             }
@@ -73,22 +74,25 @@ mod tests {
     }
 
     proptest! {
-        /// Compares with a set that contains all accepted counters.
-        #[test]
-        fn it_matches_an_unbounded_set(steps in proptest::collection::vec((0u64..20_000, any::<bool>()), 1..400)) {
-            let (mut replay, mut seen, mut base, mut next) = (Replay::default(), HashSet::new(), 0u64, 0u64);
-            for (offset, jump) in steps {
-                if jump {
-                    base += offset / 4;
-                }
-                let number = (base + offset).saturating_sub(10_000);
-                let fresh = !seen.contains(&number) && (number >= next || next - number <= WINDOW);
-                prop_assert_eq!(replay.mark(number), fresh);
-                if fresh {
-                    seen.insert(number);
-                    next = next.max(number + 1);
+            /// Compares with a set that contains all accepted counters.
+            #[test]
+            fn it_matches_an_unbounded_set(steps in proptest::collection::vec((0u64..20_000, any::<bool>()), 1..400)) {
+                let mut replay = Replay::default();
+    let mut seen = HashSet::new();
+    let mut base = 0u64;
+    let mut next = 0u64;
+                for (offset, jump) in steps {
+                    if jump {
+                        base += offset / 4;
+                    }
+                    let number = (base + offset).saturating_sub(10_000);
+                    let fresh = !seen.contains(&number) && (number >= next || next - number <= WINDOW);
+                    prop_assert_eq!(replay.mark(number), fresh);
+                    if fresh {
+                        seen.insert(number);
+                        next = next.max(number + 1);
+                    }
                 }
             }
         }
-    }
 }

@@ -29,9 +29,11 @@ impl Core {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now);
         if is_due(self.due.wipe) {
             self.due.wipe = None;
-            (self.current, self.next) = (None, None);
+            self.current = None;
+            self.next = None;
             self.previous.clear();
-            (self.cookie, self.outstanding) = (None, None);
+            self.cookie = None;
+            self.outstanding = None;
         }
         let is_over = |session: &Session| now.saturating_sub(session.made_at) >= self.settings.timers.reject_after;
         self.previous.retain(|session| !is_over(session));
@@ -64,7 +66,8 @@ impl Core {
     }
 
     fn give_up(&mut self, now: Duration) {
-        (self.due.attempt, self.due.give_up) = (None, None);
+        self.due.attempt = None;
+        self.due.give_up = None;
         self.outstanding = None;
         self.queue.clear();
         if self.due.wipe.is_none() {
@@ -110,7 +113,8 @@ impl Core {
 
     /// A handshake is complete, and its session is the current one.
     pub(super) fn handshake_done(&mut self, now: Duration) {
-        (self.due.attempt, self.due.give_up) = (None, None);
+        self.due.attempt = None;
+        self.due.give_up = None;
         self.fast_retries = 0;
         self.latest_handshake = Some(now);
     }

@@ -60,7 +60,8 @@ impl RawAddress {
             libc::AF_INET6 => {
                 // SAFETY: the family says that the storage holds a sockaddr_in6; it is large and aligned enough.
                 let value = unsafe { (&raw const self.storage).cast::<libc::sockaddr_in6>().read() };
-                let (ip, port) = (Ipv6Addr::from(value.sin6_addr.s6_addr), u16::from_be(value.sin6_port));
+                let ip = Ipv6Addr::from(value.sin6_addr.s6_addr);
+                let port = u16::from_be(value.sin6_port);
                 Some(match ip.to_ipv4_mapped() {
                     Some(v4) => SocketAddr::new(IpAddr::V4(v4), port),
                     None => SocketAddr::V6(SocketAddrV6::new(ip, port, 0, value.sin6_scope_id)),

@@ -34,9 +34,12 @@ impl Attacker {
         let (seen, stop): (Seen, Arc<AtomicBool>) = Default::default();
         let threads = [0, 1].map(|from| {
             // Receives from node `from`, and forwards through the other socket.
-            let (own, other) = (sockets[from].try_clone().unwrap(), sockets[1 - from].try_clone().unwrap());
+            let own = sockets[from].try_clone().unwrap();
+            let other = sockets[1 - from].try_clone().unwrap();
             own.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
-            let (seen, stop, to) = (seen.clone(), stop.clone(), nodes[1 - from]);
+            let seen = seen.clone();
+            let stop = stop.clone();
+            let to = nodes[1 - from];
             thread::spawn(move || {
                 let mut buffer = vec![0; 1 << 16];
                 while !stop.load(Ordering::Relaxed) {
@@ -83,7 +86,8 @@ fn refused(counters: &Counters) -> u64 {
 fn recorded_and_modified_messages_do_not_reach_the_inner_network() {
     let world = World::new(2, Tuning::default(), false);
     let attacker = Attacker::new(&world);
-    let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);
+    let a = &world.nodes[0].netns;
+    let b = &world.nodes[1].netns;
     echo(a, b, inner(1, false), &[100, 1300, 3000, 100, 1, 500]);
     let recorded = attacker.seen.lock().clone();
     assert!(recorded.iter().any(|(_, message)| message[0] == 1) && recorded.iter().any(|(_, message)| message[0] == 2));
@@ -151,7 +155,8 @@ fn unknown_keys_and_source_addresses_of_other_nodes_are_refused() {
     // A valid node that sends from the address of another one.
     world.nodes[2].device().configure(world.config(2)).unwrap();
     eventually("packets of the node are accepted", || world.ping(2, inner(0, false), 1, 56) == 1);
-    let (ns, received) = (world.ns(2), world.status(0).counters.packets_received);
+    let ns = world.ns(2);
+    let received = world.status(0).counters.packets_received;
     run(&format!("ip -n {ns} addr add {}/32 dev wg0", inner(1, false)));
     let from = inner(1, false);
     within(&world.nodes[2].netns, move || {
@@ -180,7 +185,8 @@ fn a_flood_of_initiations_causes_little_work() {
     let limit = u64::from(tuning.limits.handshakes_per_second);
     let mut world = World::new(2, tuning, false);
     let victim = PublicKey::from(&world.nodes[0].key).to_bytes();
-    let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);
+    let a = &world.nodes[0].netns;
+    let b = &world.nodes[1].netns;
     let streams = [Stream::start(a, b, inner(1, false)), Stream::start(b, a, inner(0, false))];
     for stream in &streams {
         stream.more(1 << 20);
@@ -218,7 +224,8 @@ fn a_flood_of_initiations_causes_little_work() {
     for stream in streams {
         stream.finish();
     }
-    let (after, seconds) = (world.status(0).counters, started.elapsed().as_secs() + 2);
+    let after = world.status(0).counters;
+    let seconds = started.elapsed().as_secs() + 2;
     // A device can be stopped even if it is never idle.
     world.nodes[0].device.take().unwrap().stop();
     drop(stop);

@@ -5,7 +5,8 @@ use skep_wireguard::{Device, Error, Options, Tuning};
 use crate::world::{Stream, World, eventually, inner, run, short, within};
 
 fn two_streams(world: &World) -> [Stream; 2] {
-    let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);
+    let a = &world.nodes[0].netns;
+    let b = &world.nodes[1].netns;
     let streams = [Stream::start(a, b, inner(1, false)), Stream::start(b, a, inner(0, false))];
     for stream in &streams {
         stream.more(1 << 20);
@@ -18,7 +19,8 @@ fn two_streams(world: &World) -> [Stream; 2] {
 fn connections_survive_a_change_of_the_nodes_address() {
     let world = World::new(2, Tuning::default(), false);
     let streams = two_streams(&world);
-    let (ns, handshakes) = (world.ns(0), world.status(1).counters.handshakes_tried);
+    let ns = world.ns(0);
+    let handshakes = world.status(1).counters.handshakes_tried;
     run(&format!("ip -n {ns} addr add 10.98.0.50/24 dev uplink && ip -n {ns} addr del 10.98.0.11/24 dev uplink"));
     eventually("the other node learns the address", || {
         world.status(1).peers[0].endpoint == Some("10.98.0.50:51820".parse().unwrap())

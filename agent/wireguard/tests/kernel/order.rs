@@ -14,7 +14,8 @@ fn many_threads() -> Tuning {
 }
 
 fn streams(world: &World) -> [Stream; 2] {
-    let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);
+    let a = &world.nodes[0].netns;
+    let b = &world.nodes[1].netns;
     let streams = [Stream::start(a, b, inner(1, false)), Stream::start(b, a, inner(0, true))];
     for stream in &streams {
         stream.more(4 << 20);
@@ -30,7 +31,8 @@ fn flood(world: &World, seconds: u64) -> (Vec<u64>, u64) {
     let target = server.local_addr().unwrap();
     server.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
     let receiver = thread::spawn(move || {
-        let (mut buffer, mut arrived) = ([0; 2048], vec![]);
+        let mut buffer = [0; 2048];
+        let mut arrived = vec![];
         // The sender has stopped when nothing arrives any more.
         while let Ok(len) = server.recv(&mut buffer) {
             let number = u64::from_le_bytes(*buffer.first_chunk().unwrap());
@@ -41,7 +43,8 @@ fn flood(world: &World, seconds: u64) -> (Vec<u64>, u64) {
     });
     let sender = within(&world.nodes[0].netns, move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-        let (mut number, end) = (0u64, Instant::now() + Duration::from_secs(seconds));
+        let mut number = 0u64;
+        let end = Instant::now() + Duration::from_secs(seconds);
         while Instant::now() < end {
             let mut buffer = [number as u8; 1200];
             buffer[..8].copy_from_slice(&number.to_le_bytes());
@@ -70,7 +73,8 @@ fn datagrams_keep_their_order_when_queues_overflow() {
     println!("{} of {sent} arrived, {late} late", arrived.len());
     assert_eq!(once.len(), arrived.len(), "no datagram arrives twice");
     assert!(late * 1000 < arrived.len(), "{late} of {} arrived after later ones", arrived.len());
-    let (x, y) = (world.status(0).counters, world.status(1).counters);
+    let x = world.status(0).counters;
+    let y = world.status(1).counters;
     assert_eq!((x.forged + y.forged, x.replayed + y.replayed, y.malformed_peer), (0, 0, 0), "{x:?} {y:?}");
 }
 
@@ -116,7 +120,8 @@ fn a_device_stops_under_load() {
         let mut world = World::new(2, many_threads(), false);
         assert_eq!(world.ping(0, inner(1, false), 1, 56), 1);
         let flooding = {
-            let (netns, target) = (world.nodes[0].netns.clone(), inner(1, false));
+            let netns = world.nodes[0].netns.clone();
+            let target = inner(1, false);
             within(&netns, move || {
                 let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
                 // Runs until the interface is removed.

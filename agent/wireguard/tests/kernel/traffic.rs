@@ -8,7 +8,8 @@ use crate::world::{Stream, World, echo, inner, short};
 const SIZES: &[usize] = &[1, 100, 1300, 1372, 1373, 1400, 4000, 9000, 30_000, 65_000];
 
 fn carries_everything(world: &World) {
-    let (a, b) = (world.nodes[0].netns.clone(), world.nodes[1].netns.clone());
+    let a = world.nodes[0].netns.clone();
+    let b = world.nodes[1].netns.clone();
     for v6 in [false, true] {
         assert_eq!(world.ping(0, inner(1, v6), 2, 56), 2);
         assert_eq!(world.ping(1, inner(0, v6), 1, 8000), 1);
@@ -38,7 +39,8 @@ fn carries_everything(world: &World) {
 
 fn carries_vxlan(world: &World, v6: bool) {
     world.vxlan(v6);
-    let (a, b) = (world.nodes[0].netns.clone(), world.nodes[1].netns.clone());
+    let a = world.nodes[0].netns.clone();
+    let b = world.nodes[1].netns.clone();
     for address in ["10.66.0.2", "fd66::2"] {
         let address = address.parse().unwrap();
         assert_eq!(world.ping(0, address, 2, 56), 2);
@@ -87,7 +89,8 @@ fn all_kinds_of_packets_pass_with_fewer_offloads() {
 #[ignore = "needs root"]
 fn replacing_sessions_under_load_loses_nothing() {
     let world = World::new(2, Tuning { timers: short(), ..Tuning::default() }, false);
-    let (a, b) = (world.nodes[0].netns.clone(), world.nodes[1].netns.clone());
+    let a = world.nodes[0].netns.clone();
+    let b = world.nodes[1].netns.clone();
     let streams = [Stream::start(&a, &b, inner(1, false)), Stream::start(&b, &a, inner(0, true))];
     let mut handshakes = std::collections::BTreeSet::new();
     let end = std::time::Instant::now() + std::time::Duration::from_secs(20);
@@ -102,6 +105,7 @@ fn replacing_sessions_under_load_loses_nothing() {
     for stream in streams {
         stream.finish();
     }
-    let (x, y) = (world.status(0).counters, world.status(1).counters);
+    let x = world.status(0).counters;
+    let y = world.status(1).counters;
     assert_eq!((x.forged + y.forged, x.replayed + y.replayed, x.unknown + y.unknown), (0, 0, 0), "{x:?} {y:?}");
 }

@@ -97,7 +97,8 @@ impl World {
         let tuning = self.tuning.clone();
         let made = within(&self.nodes[node].netns, move || Device::open_with(&options, tuning)).join().unwrap();
         self.nodes[node].device = Some(made.unwrap());
-        let (ns, number) = (self.ns(node), node + 1);
+        let ns = self.ns(node);
+        let number = node + 1;
         run(&format!(
             "ip -n {ns} addr add 10.77.0.{number}/24 dev wg0 && ip -n {ns} addr add fd77::{number}/64 dev wg0 nodad && \
              ip -n {ns} link set wg0 up"
@@ -133,7 +134,9 @@ impl World {
     /// A VXLAN link over the devices, with an address on each node and static forwarding entries.
     pub fn vxlan(&self, v6: bool) {
         for node in 0..self.nodes.len() {
-            let (ns, number, local) = (self.ns(node), node + 1, inner(node, v6));
+            let ns = self.ns(node);
+            let number = node + 1;
+            let local = inner(node, v6);
             run(&format!(
                 "ip -n {ns} link add vx0 address 02:00:00:00:00:0{number} mtu {} type vxlan id 9 dstport 4790 local {local} \
                  nolearning && ip -n {ns} addr add 10.66.0.{number}/24 dev vx0 && \
@@ -141,7 +144,8 @@ impl World {
                 MTU - if v6 { 70 } else { 50 },
             ));
             for other in (0..self.nodes.len()).filter(|other| *other != node) {
-                let (mac, dst) = (format!("02:00:00:00:00:0{}", other + 1), inner(other, v6));
+                let mac = format!("02:00:00:00:00:0{}", other + 1);
+                let dst = inner(other, v6);
                 run(&format!(
                     "bridge -n {ns} fdb add {mac} dev vx0 dst {dst} && \
                      ip -n {ns} neigh add 10.66.0.{0} lladdr {mac} dev vx0 && \
@@ -186,11 +190,13 @@ impl Stream {
         let target = listener.local_addr().unwrap();
         let stop = std::sync::Arc::new(AtomicU32::new(0));
         let moved = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
-        let (should_stop, counter) = (stop.clone(), moved.clone());
+        let should_stop = stop.clone();
+        let counter = moved.clone();
         let receiver = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-            let (mut buffer, mut total) = (vec![0; 1 << 16], 0u64);
+            let mut buffer = vec![0; 1 << 16];
+            let mut total = 0u64;
             loop {
                 let len = stream.read(&mut buffer).unwrap();
                 if len == 0 {

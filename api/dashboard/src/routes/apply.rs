@@ -46,7 +46,9 @@ pub async fn run(
     let mut fields: HashMap<String, String> = url::form_urlencoded::parse(&body).into_owned().collect();
     let mut take = |name: &str| fields.remove(name).unwrap_or_default();
     // Browsers send line ends as in MS-DOS.
-    let (text, stack, step) = (take("text").replace("\r\n", "\n"), take("stack"), take("step"));
+    let text = take("text").replace("\r\n", "\n");
+    let stack = take("stack");
+    let step = take("step");
     let backend = app.observer.backend().by(&session.name);
     let seen = (step == "apply").then(|| take("seen"));
     let output = apply(backend, text.clone(), stack.clone(), seen).await.map_err(|error| error.0);
@@ -66,7 +68,8 @@ impl From<StackError> for Refused {
 async fn apply(backend: Backend, text: String, name: String, seen: Option<String>) -> Result<Outcome, Refused> {
     // Browsers drop a line end at the start of a text area.
     let file = fingerprint(&[&name, text.trim_start_matches('\n')]);
-    let (stacks, runtime) = (Arc::new(Stacks::new(backend)?), tokio::runtime::Handle::current());
+    let stacks = Arc::new(Stacks::new(backend)?);
+    let runtime = tokio::runtime::Handle::current();
     let of_thread = Arc::clone(&stacks);
     // Parsed files cannot move between threads, and large ones take a while.
     let read = skep_io::task::spawn_blocking(move || {

@@ -31,7 +31,8 @@ pub async fn open(State(app): State<App>, Path(secret): Path<String>, method: Me
     };
     let seconds = session.expires.since(now).as_secs();
     let secure = if app.transport == Transport::Tls { "; Secure" } else { "" };
-    let (name, value) = (app.transport.cookie(&headers), session.sign(&key));
+    let name = app.transport.cookie(&headers);
+    let value = session.sign(&key);
     let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
     let mut response = html(StatusCode::OK, &messages::resume(Some(&session::proof(&value, &key)))).into_response();
     let cookie = HeaderValue::from_str(&cookie).expect("the cookie has only letters, digits and signs of its own");

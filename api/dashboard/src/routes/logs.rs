@@ -61,7 +61,8 @@ pub async fn follow(
     };
     let wanted = query.q.to_lowercase();
     let tail = if wanted.is_empty() { LINES } else { SEARCHED };
-    let (since_nanos, until_nanos) = (None, None);
+    let since_nanos = None;
+    let until_nanos = None;
     let query = LogQuery { stdout: true, stderr: true, follow: true, tail: Some(tail), since_nanos, until_nanos };
     let items = match app.observer.backend().service_logs(found.service.id, query).await {
         Ok(items) => items,

@@ -81,7 +81,8 @@ impl App {
 
     /// The last hour of a service's containers. All readers share it until there are new points.
     async fn loads_of(&self, snapshot: &Snapshot, service: &ServiceOverview) -> Arc<view::ContainerLoads> {
-        let (id, now) = (service.service.id, snapshot.made_at);
+        let id = service.service.id;
+        let now = snapshot.made_at;
         let known = self.shared.loads.lock().get(&id).cloned();
         if let Some((_, loads)) = known.filter(|(at, _)| now.since(*at) < INTERVAL) {
             return loads;

@@ -89,7 +89,8 @@ impl App {
         let Query(choice) = Query::<Choice>::try_from_uri(&format!("/?{query}").parse().ok()?).ok()?;
         let backend = self.observer.backend();
         let audience = self.observer.audience();
-        let (key, now) = (format!("{audience:?} {stack}?{query}"), (backend.clock)());
+        let key = format!("{audience:?} {stack}?{query}");
+        let now = (backend.clock)();
         let release = snapshot.overview.releases.get(stack).map(|(meta, _)| meta.version);
         let shared = || self.shared.pasts.lock();
         shared().retain(|_, one| now.since(one.at) < REFRESH);
@@ -144,7 +145,8 @@ async fn gather(backend: &Backend, stack: String, window: Window, audience: Audi
 async fn logs(backend: &Backend, stack: &str, window: &Window) -> Result<Logs, String> {
     let grep = window.pattern();
     let query = HistoryQuery { grep, tail: Some(stack::LINES), ..window.query(stack, window.logs_end()) };
-    let (mut batches, mut logs) = (backend.search_logs(query).map_err(|error| error.to_string())?, Logs::default());
+    let mut batches = backend.search_logs(query).map_err(|error| error.to_string())?;
+    let mut logs = Logs::default();
     while let Some(batch) = batches.next().await {
         let lines = batch.lines.into_iter().filter_map(|line| Some((batch.origins.get(line.origin)?.clone(), line)));
         logs.lines.extend(lines);
@@ -190,6 +192,6 @@ async fn roll_back(backend: Backend, stack: &str, number: u64, seen: Option<Stri
     };
     let request = Request { how: How { force: false, prune: Prune::Owned }, ..Request::of_rollback(found, last) };
     apply_if_seen(&stacks, request, &number.to_string(), seen).await?.map_err(|refusals| {
-        Refused(Vec::from_iter(refusals.iter().map(|one| format!("{}: {}", one.about, one.message))).join("\n"))
+        Refused(refusals.iter().map(|one| format!("{}: {}", one.about, one.message)).collect::<Vec<_>>().join("\n"))
     })
 }

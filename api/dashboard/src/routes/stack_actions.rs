@@ -158,7 +158,9 @@ async fn set_variable(backend: Backend, stack: &str, name: String, value: Option
     let release = async {
         let stacks = Stacks::new(backend)?;
         let Amendment { request, unused, mut warnings } = stacks.amendment(stack).await?;
-        warnings.extend(unused.contains(&name).then(|| format!("no service uses {name}")));
+        if unused.contains(&name) {
+            warnings.push(format!("no service uses {name}"));
+        }
         if let Some(request) = request {
             warnings.extend(stacks.apply(request).await?.refusals.into_iter().map(|refusal| refusal.message));
         }

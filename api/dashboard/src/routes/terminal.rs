@@ -80,7 +80,8 @@ pub async fn show(
         let text = "The container no longer exists. A replaced task has another one.";
         return html(StatusCode::NOT_FOUND, &messages::error("Not found", text)).into_response();
     };
-    let (path, loads) = (format!("/services/{}", task.service_name), view::ContainerLoads::new());
+    let path = format!("/services/{}", task.service_name);
+    let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: &path, loads: &loads };
     let page = view::shell(&cx, "Terminal", false, &view::terminal::page(&cx, task, &container));
     respond_once(&headers, page)

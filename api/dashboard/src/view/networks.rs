@@ -111,8 +111,8 @@ fn entrances(ServiceOverview { service, .. }: &ServiceOverview) -> Vec<String> {
     let hosts =
         service.spec.forwarded_routes().map(|route| if route.host.is_empty() { "any host" } else { &route.host });
     let ports = service.endpoint.ports.iter().filter(|port| !port.address.is_some_and(|address| address.is_loopback()));
-    let mut all =
-        Vec::from_iter(hosts.map(str::to_owned).chain(ports.filter_map(|port| Some(format!(":{}", port.published?)))));
+    let mut all: Vec<_> =
+        hosts.map(str::to_owned).chain(ports.filter_map(|port| Some(format!(":{}", port.published?)))).collect();
     all.dedup();
     all
 }

@@ -62,7 +62,8 @@ fn slots_on<'a>(overview: &'a Overview, nodes: &[usize]) -> Vec<(usize, Vec<(Slo
 /// Which node has the most room: what is neither reserved nor in use.
 fn room(cx: &Context<'_>) -> String {
     let room = |node: &&NodeOverview| {
-        let (description, (cpu, memory)) = (&node.node.description, node.free());
+        let description = &node.node.description;
+        let (cpu, memory) = node.free();
         let used = cx.snapshot.loads.of_node(node.node.id).last().copied().unwrap_or_default();
         let unused_cpu = description.nano_cpus - i64::from(used.cpu) * 1_000_000;
         let unused_memory = description.memory - i64::try_from(used.memory).unwrap_or(i64::MAX);
@@ -83,10 +84,12 @@ fn room(cx: &Context<'_>) -> String {
 fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
     let overview = cx.overview();
     let node = &overview.nodes[index];
-    let (name, found) = (node.name(), &node.node);
+    let name = node.name();
+    let found = &node.node;
     let points = cx.snapshot.loads.of_node(found.id);
     let now = load(cx, index);
-    let (nano_cpus, memory) = (found.description.nano_cpus, found.description.memory);
+    let nano_cpus = found.description.nano_cpus;
+    let memory = found.description.memory;
     let positive = |n: i64| u64::try_from(n).unwrap_or(0);
     let is_active = found.spec.availability == Availability::Active;
     let (label, availability) =

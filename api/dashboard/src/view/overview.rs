@@ -22,7 +22,8 @@ const SERVICES: (usize, usize) = (40, 12);
 const FINDINGS: (usize, usize) = (20, 3);
 
 pub fn page(cx: &Context<'_>) -> Html {
-    let (overview, found) = (cx.overview(), &cx.snapshot.findings);
+    let overview = cx.overview();
+    let found = &cx.snapshot.findings;
     let mut services: Vec<&ServiceOverview> = overview.services.iter().collect();
     services.sort_by_cached_key(|service| cx.condition(service).min(Condition::Running));
     let (problems, warnings): (Vec<_>, Vec<_>) =
@@ -74,18 +75,18 @@ fn first_service() -> Html {
 /// What the loss of each server would cost.
 fn losses(overview: &Overview) -> Html {
     const SHOWN: usize = 10;
-    let with_data = BTreeSet::from_iter(
-        overview
-            .volumes
-            .iter()
-            .map(|record| &*record.owner_name)
-            .chain(overview.exposures.iter().flat_map(|stack| &stack.data).map(|one| &*one.node)),
-    );
-    let up = Vec::from_iter(overview.nodes.iter().filter(|node| !node.is_lost()));
+    let with_data: BTreeSet<_> = overview
+        .volumes
+        .iter()
+        .map(|record| &*record.owner_name)
+        .chain(overview.exposures.iter().flat_map(|stack| &stack.data).map(|one| &*one.node))
+        .collect();
+    let up: Vec<_> = overview.nodes.iter().filter(|node| !node.is_lost()).collect();
     let candidates = up.iter().filter(|node| node.is_manager() || with_data.contains(node.name()));
-    let costs = Vec::from_iter(
-        candidates.filter_map(|node| Some((node.name(), findings::cost_of_loss(overview, node)?))).take(SHOWN + 1),
-    );
+    let costs: Vec<_> = candidates
+        .filter_map(|node| Some((node.name(), findings::cost_of_loss(overview, node)?)))
+        .take(SHOWN + 1)
+        .collect();
     html! {
         p.quiet {
             @for (node, cost) in costs.iter().take(SHOWN) { "The loss of " (node) " would cost " (cost) ". " }

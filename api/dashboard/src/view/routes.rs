@@ -12,7 +12,7 @@ use crate::live::piece;
 const ROWS: usize = 500;
 
 pub fn page(cx: &Context<'_>) -> Html {
-    let all = Vec::from_iter(&cx.snapshot.routes);
+    let all: Vec<_> = cx.snapshot.routes.iter().collect();
     html! {
         div.head {
             h1 { "Routes" }
@@ -29,7 +29,7 @@ pub fn page(cx: &Context<'_>) -> Html {
 
 /// Nothing is visible for a service without routes and without a decision about its scale or its canary.
 pub fn of_service(cx: &Context<'_>, service: &ServiceOverview) -> Html {
-    let own = Vec::from_iter(cx.snapshot.routes.iter().filter(|status| status.service == service.name()));
+    let own: Vec<_> = cx.snapshot.routes.iter().filter(|status| status.service == service.name()).collect();
     let mut sum = RouteTraffic::default();
     own.iter().for_each(|status| sum.add(&status.traffic));
     let decision = &service.service.decision;

@@ -100,7 +100,8 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
     let range = from..from + tasks.len();
     // During an update with the order start-first, a place has two live tasks: the newer one is shown.
     let Some(slot) = service.slots.iter().rfind(|slot| range.contains(&slot.task)) else { return html! {} };
-    let (now, overview) = (&tasks[slot.task - from], cx.overview());
+    let now = &tasks[slot.task - from];
+    let overview = cx.overview();
     let earlier: Vec<&Task> = tasks.iter().filter(|task| task.id != now.id).collect();
     let past = |task: &Task| Slot { node: None, condition: Condition::of(task.status.state), ..*slot };
     let before: Vec<_> = earlier.iter().map(|task| (past(task), *task)).collect();

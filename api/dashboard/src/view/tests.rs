@@ -43,10 +43,12 @@ fn snapshot() -> Snapshot {
     let overview = overview_of(&world.state(), &[]);
     let outputs: Outputs = [(world.services[0].id, vec![BOLD.to_owned()])].into();
     let findings = findings::find(&overview, &outputs);
-    let (certificate, service) = (Some(CertificateStatus { error: BOLD.into(), ..Default::default() }), "web".into());
+    let certificate = Some(CertificateStatus { error: BOLD.into(), ..Default::default() });
+    let service = "web".into();
     let routes = vec![RouteStatus { route: BOLD.into(), service, certificate, ..RouteStatus::default() }];
     let mut snapshot = Snapshot::of(overview);
-    (snapshot.findings, snapshot.routes) = (findings, routes);
+    snapshot.findings = findings;
+    snapshot.routes = routes;
     snapshot
 }
 

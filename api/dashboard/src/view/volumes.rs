@@ -38,7 +38,7 @@ pub fn section(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -
             rows.entry((&volume.name, node)).or_default().stored = Some(volume);
         }
     }
-    let mut rows = Vec::from_iter(rows);
+    let mut rows: Vec<_> = rows.into_iter().collect();
     rows.sort_by_cached_key(|((name, _), row)| {
         let is_recorded = row.copy.is_some_and(|copy| !matches!(copy.state, CopyState::Local | CopyState::Outdated));
         let has_problem = split.contains(name) || row.copy.is_some_and(has_problem);
@@ -75,7 +75,7 @@ fn has_failed(copy: &VolumeCopy) -> bool {
 
 fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) -> Html {
     let containers = stored.iter().flat_map(|volume| &volume.containers).map(|name| short(name));
-    let mut users = Vec::from_iter(BTreeSet::from_iter(containers).into_iter().take(5));
+    let mut users: Vec<_> = containers.into_iter().collect::<BTreeSet<_>>().into_iter().take(5).collect();
     if users.is_empty() {
         users.extend(copy.iter().flat_map(|copy| &copy.services).map(String::as_str).take(5));
     }

@@ -16,7 +16,8 @@ pub struct Field {
 
 /// The fields that differ, sorted by path.
 pub fn diff(old: &Value, new: &Value) -> Vec<Field> {
-    let (mut fields, mut path) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut path = Vec::new();
     walk(Some(old), Some(new), &mut path, &mut fields);
     fields
 }

@@ -20,7 +20,9 @@ pub fn between(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Field> {
     let [before, after] = [old, new].map(|spec| Some(spec.task.force_update.into()));
     let forced = Field { path: ["TaskTemplate", "ForceUpdate"].map(str::to_owned).into(), old: before, new: after };
     let mut fields = Fields::of(old).diff(&Fields::of(new));
-    fields.extend((forced.old != forced.new).then_some(forced));
+    if forced.old != forced.new {
+        fields.push(forced);
+    }
     fields
 }
 

@@ -68,7 +68,8 @@ fn is_value(word: &str) -> bool {
 
 /// Hides the credentials in a line of a shell. `is_next` says that the next word is one.
 fn in_words(text: &str, is_next: &mut bool) -> String {
-    let (mut shown, mut rest) = (String::new(), text);
+    let mut shown = String::new();
+    let mut rest = text;
     while !rest.is_empty() {
         let start = rest.trim_start();
         shown.push_str(&rest[..rest.len() - start.len()]);

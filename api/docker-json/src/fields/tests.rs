@@ -39,12 +39,13 @@ fn choices() -> Vec<(&'static str, Value)> {
 
 fn specs() -> impl Strategy<Value = ServiceSpec> {
     prop::collection::vec((0..choices().len(), any::<prop::sample::Index>()), 0..5).prop_map(|chosen| {
-        let (mut spec, choices) = (json!({"Name": "s", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}), choices());
+        let mut spec = json!({"Name": "s", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}});
+        let choices = choices();
         for (position, value) in chosen {
             let (path, values) = &choices[position];
             let path =
                 path.strip_prefix("C ").map_or((*path).to_owned(), |key| format!("TaskTemplate ContainerSpec {key}"));
-            let path = Vec::from_iter(path.split(' ').map(str::to_owned));
+            let path: Vec<_> = path.split(' ').map(str::to_owned).collect();
             set(&mut spec, &path, Some(value.get(values.as_array().unwrap())));
         }
         read_service_spec(spec).unwrap()
@@ -65,12 +66,13 @@ proptest! {
         whole.adopt(&last, &wanted);
         prop_assert!(whole.is_like(&wanted));
         merged.adopt(&last, &wanted);
-        let (changes, shown) = (between(&last, &wanted), Fields::of(&merged));
+        let changes = between(&last, &wanted);
+let shown = Fields::of(&merged);
         for change in &changes {
             prop_assert_eq!(at(&shown.0, &change.path), change.new.as_ref(), "{:?}", change);
         }
         // An item of a list comes and goes as a whole.
-        let item = |field: &Field| Vec::from_iter(field.path.iter().take(3).cloned());
+        let item = |field: &Field| field.path.iter().take(3).cloned().collect::<Vec<_>>();
         for field in between(&seen, &merged) {
             prop_assert!(changes.iter().any(|change| item(change) == item(&field)), "{:?}", field);
         }

@@ -208,7 +208,8 @@ fn mount_field<'a>(fields: &'a [Field], target: &str, key: &str) -> Option<&'a F
 }
 
 fn mount_line(fields: &[Field], target: &str) -> String {
-    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let mut old = Vec::new();
+    let mut new = Vec::new();
     for field in ["Type", "Source"].into_iter().filter_map(|key| mount_field(fields, target, key)) {
         old.extend(field.old.iter().map(|value| value_shown(Some(value))));
         new.extend(field.new.iter().map(|value| value_shown(Some(value))));
@@ -263,7 +264,7 @@ impl Shown<'_> {
             let (action, "service", name, fields) = parts(step) else { return None };
             let name = name.strip_prefix(&self.0.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
             let fields = said(&fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
-            let fields = Vec::from_iter(fields.map(|field| word(field, is_of_pod(step))));
+            let fields: Vec<_> = fields.map(|field| word(field, is_of_pod(step))).into_iter().collect();
             Some(match (action, &fields[..]) {
                 ("create", _) => format!("+{name}"),
                 ("remove", _) => format!("-{name}"),
@@ -272,9 +273,9 @@ impl Shown<'_> {
                 (_, [first, others @ ..]) => format!("{name} ({first} and {} more)", others.len()),
             })
         };
-        let all = Vec::from_iter(self.0.steps.iter().filter_map(of_step));
+        let all: Vec<_> = self.0.steps.iter().filter_map(of_step).collect();
         let more = all.len().checked_sub(OUTLINED).filter(|more| *more > 0).map(|more| format!("{more} more"));
-        escaped(&Vec::from_iter(all.into_iter().take(OUTLINED).chain(more)).join(", "))
+        escaped(&all.into_iter().take(OUTLINED).chain(more).collect::<Vec<_>>().join(", "))
     }
 
     /// The numbers of created, changed and removed objects, for the history.

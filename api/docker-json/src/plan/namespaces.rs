@@ -20,7 +20,7 @@ pub fn changes(old: &AppliedPods, new: &AppliedPods) -> Vec<Field> {
     if old.policies != new.policies {
         let shown = |pods: &AppliedPods, other: &AppliedPods| {
             let own = pods.policies.iter().filter(|policy| !other.policies.contains(policy));
-            let own = Vec::from_iter(own.map(|policy| format!("one for {}", selected(&policy.pods))));
+            let own: Vec<_> = own.map(|policy| format!("one for {}", selected(&policy.pods))).into_iter().collect();
             (!own.is_empty()).then(|| json!(own.join(", ")))
         };
         fields.push(Field { path: vec!["NetworkPolicy".to_owned()], old: shown(old, new), new: shown(new, old) });
@@ -37,12 +37,20 @@ fn service(AppliedService { service, needs_address }: &AppliedService) -> String
         TargetPort::Number(number) => format!("{}:{number}", port.port),
         TargetPort::Name(name) => format!("{}:{name}", port.port),
     });
-    let reach = if *needs_address { format!("port {}", Vec::from_iter(ports).join(", ")) } else { "addresses".into() };
-    let frontends = BTreeSet::from_iter(service.frontends.iter().map(|frontend| match &frontend.listener {
-        Listener::Port(number) => format!(", published as {number}"),
-        Listener::Route(address) => format!(", at {address}"),
-    }));
-    let frontends = String::from_iter(frontends);
+    let reach = if *needs_address {
+        format!("port {}", ports.into_iter().collect::<Vec<_>>().join(", "))
+    } else {
+        "addresses".into()
+    };
+    let frontends: BTreeSet<_> = service
+        .frontends
+        .iter()
+        .map(|frontend| match &frontend.listener {
+            Listener::Port(number) => format!(", published as {number}"),
+            Listener::Route(address) => format!(", at {address}"),
+        })
+        .collect();
+    let frontends: String = frontends.into_iter().collect();
     format!(
         "{reach} of {}{frontends}",
         if service.selector.is_empty() { "no pods".into() } else { selected(&service.selector) }
@@ -51,5 +59,5 @@ fn service(AppliedService { service, needs_address }: &AppliedService) -> String
 
 fn selected(selector: &Selector) -> String {
     let parts = selector.requirements.iter().map(|one| format!("{}={}", one.key, one.values.join("|")));
-    if selector.is_empty() { "all pods".to_owned() } else { Vec::from_iter(parts).join(",") }
+    if selector.is_empty() { "all pods".to_owned() } else { parts.into_iter().collect::<Vec<_>>().join(",") }
 }

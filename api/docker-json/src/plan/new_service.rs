@@ -15,7 +15,7 @@ use crate::spec::service::protocol_word;
 
 pub fn lines(spec: &ServiceSpec, nodes: &[String]) -> Vec<String> {
     let task = &spec.task;
-    let images = Vec::from_iter(task.containers.iter().map(|container| short_image(&container.image)));
+    let images: Vec<_> = task.containers.iter().map(|container| short_image(&container.image)).collect();
     let mut lines = vec![format!("image: {}", images.join(", ")), format!("tasks: {}", tasks(spec.mode))];
     lines.extend(spec.ports().map(of_port));
     lines.extend(task.shared_network().map(|other| format!("network: that of {other}, on its node")));

@@ -33,13 +33,14 @@ const MAPPINGS: [&str; 5] = ["Networks", "Options", "StorageOpt", "Sysctls", "Ul
 /// pod keep the names of Docker's API.
 pub(super) fn word(field: &Field, may_be_pod: bool) -> String {
     if let Some((name, length, key)) = item(&field.path) {
-        let rest = Vec::from_iter(field.path[length..].iter().filter(|part| *part != "File" && *part != key));
+        let rest: Vec<_> = field.path[length..].iter().filter(|part| *part != "File" && *part != key).collect();
         return rest.into_iter().fold(name, |name, part| match part.as_str() {
             "Mode" | "UID" | "GID" => format!("{name}, {}", part.to_lowercase()),
             part => format!("{name}, {}", key_of(part)),
         });
     }
-    let (name, parts) = (shown(&field.path), Vec::from_iter(field.path.iter().map(String::as_str)));
+    let name = shown(&field.path);
+    let parts: Vec<_> = field.path.iter().map(String::as_str).collect();
     let own = match &parts[..] {
         [.., "Image"] | [.., "Replicas"] if !name.contains([' ', '.']) => return name.to_lowercase(),
         [.., "Mounts", target, "VolumeOptions", "Files", _] => return format!("files at {target}"),
@@ -53,12 +54,12 @@ pub(super) fn word(field: &Field, may_be_pod: bool) -> String {
     };
     let is_users = |at: usize| at > 0 && MAPPINGS.contains(&own[at - 1]);
     let words = own.iter().enumerate().map(|(at, part)| if is_users(at) { (*part).to_owned() } else { key_of(part) });
-    Vec::from_iter(words).join(".")
+    words.into_iter().collect::<Vec<_>>().join(".")
 }
 
 /// The port, secret or config that a field belongs to: its name, the length of its path, and a field that each has.
 pub(super) fn item(path: &[String]) -> Option<(String, usize, &'static str)> {
-    match Vec::from_iter(path.iter().map(String::as_str))[..] {
+    match path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["EndpointSpec", "Ports", port, _, ..] => Some((format!("port {}", port.trim_prefix("0:")), 3, "TargetPort")),
         ["TaskTemplate", "ContainerSpec", "Secrets", name, _, ..] => Some((format!("secret {name}"), 4, "SecretName")),
         ["TaskTemplate", "ContainerSpec", "Configs", name, _, ..] => Some((format!("config {name}"), 4, "ConfigName")),
@@ -70,7 +71,8 @@ fn key_of(name: &str) -> String {
     if let Some((_, key)) = KEYS.iter().find(|(own, _)| *own == name) {
         return (*key).to_owned();
     }
-    let (mut key, mut follows_lower) = (String::new(), false);
+    let mut key = String::new();
+    let mut follows_lower = false;
     for letter in name.chars() {
         if letter.is_ascii_uppercase() && follows_lower {
             key.push('_');

@@ -171,7 +171,8 @@ pub fn read(id: ContainerId, name: &str, request: json::ContainerCreate) -> Resu
 
 /// Refuses settings that a shared namespace would leave without effect (moby `runconfig/hostconfig.go`).
 fn check_conflicts(config: &ContainerConfig, publish_all: bool) -> Result<(), RequestError> {
-    let (spec, isolation) = (&config.spec, &config.isolation);
+    let spec = &config.spec;
+    let isolation = &config.isolation;
     let shares_network = matches!(config.network, NetworkMode::ContainerNamed(_));
     let has_servers = spec.dns.as_ref().is_some_and(|dns| !dns.nameservers.is_empty());
     let publishes = publish_all || !config.ports.is_empty();

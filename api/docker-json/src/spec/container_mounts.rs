@@ -73,7 +73,8 @@ pub(super) fn show(container: &Container, host: &HostConfig) -> Vec<json::MountP
         modes.extend(parts.next().map(|target| (mount::clean(target), parts.next().unwrap_or_default())));
     }
     let one = |resolved: &ResolvedMount| {
-        let (target, is_volume) = (mount::clean(&resolved.target), resolved.kind == "volume");
+        let target = mount::clean(&resolved.target);
+        let is_volume = resolved.kind == "volume";
         let options = requested.get(&target).and_then(|wanted| wanted.volume.as_ref()?.driver.as_ref());
         let drivers = [options.map_or("", |driver| &driver.name), &container.config.volume_driver];
         let driver = drivers.into_iter().find(|name| !name.is_empty()).unwrap_or("local");

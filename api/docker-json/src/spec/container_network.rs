@@ -45,7 +45,8 @@ pub fn read(mode: &str, config: json::NetworkingConfig, disabled: bool) -> Resul
     }
     let mut list = Vec::new();
     if ["", "default", "bridge"].contains(&mode) {
-        let (mut uses_bridge, mut bridge) = (false, NetworkEndpoint::default());
+        let mut uses_bridge = false;
+        let mut bridge = NetworkEndpoint::default();
         for endpoint in ["default", "bridge"].into_iter().filter_map(|name| endpoints.remove(name)) {
             uses_bridge = true;
             let endpoint = read_endpoint("bridge", endpoint)?;

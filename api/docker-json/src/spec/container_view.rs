@@ -37,7 +37,9 @@ impl Size {
 }
 
 pub fn inspect(container: &Container, size: Option<Size>) -> json::ContainerInspect {
-    let (config, process, state) = (&container.config, &container.process, &container.state);
+    let config = &container.config;
+    let process = &container.process;
+    let state = &container.state;
     let is = |status| state.status == status;
     let host_config = host_config(container);
     json::ContainerInspect {
@@ -219,7 +221,8 @@ fn command_line(container: &Container) -> String {
 }
 
 fn config(container: &Container) -> json::Config {
-    let (config, process) = (&container.config, &container.process);
+    let config = &container.config;
+    let process = &container.process;
     let spec = &config.spec;
     let given = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
     let (stdin, stdout, stderr) = config.attach;
@@ -256,7 +259,8 @@ fn config(container: &Container) -> json::Config {
 
 /// The client's text, or the name of the image's signal. Empty for the default signal.
 fn stop_signal(container: &Container) -> String {
-    let (given, resolved) = (&container.config.spec.stop_signal, container.process.stop_signal);
+    let given = &container.config.spec.stop_signal;
+    let resolved = container.process.stop_signal;
     if !given.is_empty() || [0, signal::TERM].contains(&resolved) { given.clone() } else { signal::name(resolved) }
 }
 

@@ -18,7 +18,8 @@ const MIN_MEMORY: i64 = 6 << 20;
 /// # Errors
 /// 400 with Docker's message.
 pub(super) fn read(host: &ResourceKeys) -> Result<(Limits, CgroupSettings), RequestError> {
-    let (memory, swap) = (host.memory, host.memory_swap);
+    let memory = host.memory;
+    let swap = host.memory_swap;
     if memory == 0 && swap > 0 {
         return invalid("You should always set the Memory limit when using Memoryswap limit, see usage");
     }
@@ -69,7 +70,8 @@ fn invalid<T>(text: &str) -> Result<T, RequestError> {
 }
 
 fn resources(host: &ResourceKeys) -> Result<(Limits, CgroupSettings), RequestError> {
-    let (memory, reservation) = (host.memory, host.memory_reservation);
+    let memory = host.memory;
+    let reservation = host.memory_reservation;
     if memory != 0 && memory < MIN_MEMORY {
         return invalid("Minimum memory limit allowed is 6MB");
     }
@@ -121,7 +123,8 @@ fn cpu(host: &ResourceKeys) -> Result<(), RequestError> {
     if host.cpu_quota > 0 && host.cpu_quota < 1000 {
         return invalid("CPU cfs quota can not be less than 1ms (i.e. 1000)");
     }
-    let (runtime, period) = (host.cpu_realtime_runtime, host.cpu_realtime_period);
+    let runtime = host.cpu_realtime_runtime;
+    let period = host.cpu_realtime_period;
     if runtime != 0 && period != 0 && runtime > period {
         return invalid("cpu real-time runtime cannot be higher than cpu real-time period");
     }

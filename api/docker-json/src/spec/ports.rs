@@ -86,7 +86,8 @@ fn host_ports(text: &str) -> Result<(Option<u16>, Option<u16>), RequestError> {
     match text.split_once('-') {
         None => Ok((Some(number(text)?), None)),
         Some((first, last)) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             if first > last {
                 return Err(wrong());
             }

@@ -74,7 +74,8 @@ fn copy(mount: &ResolvedMount, wanted: Option<&Mount>, read_only: bool) -> Optio
     let (kind, source, bind, volume) = match mount.kind {
         "volume" => {
             let given = wanted.and_then(|wanted| wanted.volume.clone()).unwrap_or_default();
-            let (subpath, driver) = (given.subpath, given.driver);
+            let subpath = given.subpath;
+            let driver = given.driver;
             let mut options = VolumeOptions { no_copy: true, subpath, driver, ..VolumeOptions::default() };
             // It stays anonymous, so that `docker rm -v` removes it with its last container.
             if wanted.is_none_or(|wanted| wanted.source.is_empty()) || given.labels.contains_key(ANONYMOUS_VOLUME) {

@@ -86,7 +86,8 @@ fn block_io(now: &Measurement) -> json::BlockIo {
 }
 
 fn network(usage: &InterfaceUsage) -> json::Network {
-    let (received, sent) = (usage.received, usage.sent);
+    let received = usage.received;
+    let sent = usage.sent;
     json::Network {
         rx_bytes: received.bytes,
         rx_packets: received.packets,
@@ -141,7 +142,8 @@ mod tests {
             let now = Arc::new(measurement(version));
             shown(Some(&Measured { before: Some(now.clone()), now }))
         };
-        let (v1, v2) = (of(1), of(2));
+        let v1 = of(1);
+        let v2 = of(2);
         assert_eq!(v1["read"], "2017-07-14T02:40:00.250000000Z");
         assert_eq!(v1["precpu_stats"]["system_cpu_usage"], 1000);
         assert_eq!(v1["memory_stats"], json!({"usage": 7, "limit": 100, "stats": {"inactive_file": 2}}));

@@ -203,7 +203,8 @@ fn constraint(expression: &str) -> Result<(), RequestError> {
         .split_once("!=")
         .or_else(|| expression.split_once("=="))
         .ok_or_else(|| RequestError::invalid_argument("constraint expected one operator from ==, !="))?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     let in_key = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.', '/'].contains(&c);
     if !key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !key.chars().all(in_key) {
         return Err(RequestError::invalid_argument(format!("key '{key}' is invalid")));

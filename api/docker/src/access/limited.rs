@@ -44,10 +44,12 @@ pub async fn answer(
     (token, limit): (&str, StackLimit),
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let (uri, method) = (request.uri().clone(), request.method().clone());
+    let uri = request.uri().clone();
+    let method = request.method().clone();
     let route = split_version(uri.path()).map_or(uri.path(), |(_, rest)| rest);
     let version = &uri.path()[..uri.path().len() - route.len()];
-    let (mut path, mut query) = (route.to_owned(), uri.query().unwrap_or_default().to_owned());
+    let mut path = route.to_owned();
+    let mut query = uri.query().unwrap_or_default().to_owned();
     let parts: Vec<&str> = route.split('/').skip(1).collect();
     // The key of the service's or network's id in the items of a list.
     let mut listed = None;
@@ -114,7 +116,7 @@ pub async fn answer(
     let services = control.state().services().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
     let networks = control.state().networks().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
     let own = services.map(|service| service.id.to_string()).chain(networks.map(|network| network.id.to_string()));
-    let own = BTreeSet::from_iter(own);
+    let own: BTreeSet<_> = own.into_iter().collect();
     let (mut head, body) = response.into_parts();
     let body =
         axum::body::to_bytes(body, usize::MAX).await.map_err(|error| ApiError::bad_gateway(error.to_string()))?;

@@ -26,7 +26,9 @@ impl Mask {
         for &byte in part {
             if self.depth == 0 && byte != b'{' {
                 // Lists, `null`, and the separators of streams (RFC 7464).
-                out.extend(b"[],null \r\n\x1e".contains(&byte).then_some(byte));
+                if b"[],null \r\n\x1e".contains(&byte) {
+                    out.push(byte);
+                }
                 continue;
             }
             self.object.push(byte);

@@ -18,7 +18,9 @@ const AUTHOR: &str = "git";
 pub fn for_repository(api: Router, backend: Backend, stack: &str, is_admin: bool) -> Router {
     let stack = stack.to_owned();
     Router::new().fallback(move |request: Request| {
-        let (api, backend, stack) = (api.clone(), backend.clone(), stack.clone());
+        let api = api.clone();
+        let backend = backend.clone();
+        let stack = stack.clone();
         async move { answer(api, &backend, (stack, is_admin), request).await.into_response() }
     })
 }

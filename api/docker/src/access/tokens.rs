@@ -30,7 +30,9 @@ const UNVERSIONED: &str = "_ping skep auth build commit configs containers distr
 pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
     let viewers = read_only(api.clone());
     Router::new().fallback(move |request: Request| {
-        let (routers, backend, pages) = ((api.clone(), viewers.clone()), backend.clone(), pages.clone());
+        let routers = (api.clone(), viewers.clone());
+        let backend = backend.clone();
+        let pages = pages.clone();
         async move {
             let path = request.uri().path();
             let first = path.split('/').nth(1).unwrap_or_default();

@@ -86,7 +86,7 @@ mod tests {
             ("docker-compose down --dry-run", None),
             ("docker-compose -f", None),
         ] {
-            assert_eq!(removal(&Vec::from_iter(line.split(' ').map(str::to_owned))), expected, "{line}");
+            assert_eq!(removal(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()), expected, "{line}");
         }
     }
 

@@ -67,7 +67,8 @@ fn of_stop(service: &str) -> String {
 /// With Docker, a restart brings the edit of a mounted file. A task on another node than the original has a copy.
 async fn of_edits(app: &App, service: &Service, task: &Task) -> Option<String> {
     let copies = service.spec.mounts().filter_map(|mount| mount.volume.as_ref()?.files.as_deref());
-    let (state, mut edited) = (app.control().ok()?.state(), Vec::new());
+    let state = app.control().ok()?.state();
+    let mut edited = Vec::new();
     for files in copies.filter(|files| files.node != task.node) {
         let query = SurveyQuery { originals: vec![files.clone()], ..SurveyQuery::default() };
         let found = app.backend.survey(files.node.into_iter().collect(), &query).await;
@@ -75,7 +76,8 @@ async fn of_edits(app: &App, service: &Service, task: &Task) -> Option<String> {
         let node = &node.description.hostname;
         edited.extend(found.into_values().flat_map(|survey| survey.edited).map(|file| format!("{file} on {node}")));
     }
-    let (name, paths) = (&service.spec.annotations.name, edited.join(", "));
+    let name = &service.spec.annotations.name;
+    let paths = edited.join(", ");
     (!edited.is_empty()).then(|| {
         format!(
             "{name} runs on another node, with a copy that lacks the edit of {paths}: `skep apply` in that project \
@@ -165,7 +167,8 @@ async fn refuse(app: &App, project: &str, refusal: String) -> Response {
     };
     let engines = HttpEngines::new(Arc::new(Arc::clone(&app.backend.swarm)));
     let restore = async move {
-        let (_alone, mut failures) = (restoring.lock().await, String::new());
+        let _alone = restoring.lock().await;
+        let mut failures = String::new();
         for (node, container) in stopped.into_iter().rev() {
             if let Err(error) = engines.start_after_stop(node, container).await {
                 failures = format!("; a container stays stopped ({error}): run `docker compose start`");
@@ -180,7 +183,8 @@ async fn refuse(app: &App, project: &str, refusal: String) -> Response {
 impl Commands {
     fn note_request(&self, project: &str, peer: Option<&Peer>, is_list: bool) {
         let mut all = self.all();
-        let (command, connection) = (all.entry(project.to_owned()).or_default(), peer.map(Peer::connection));
+        let command = all.entry(project.to_owned()).or_default();
+        let connection = peer.map(Peer::connection);
         if connection.is_some_and(|own| command.connections.contains(own)) {
             return;
         }

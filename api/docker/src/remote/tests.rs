@@ -15,7 +15,8 @@ struct Node(&'static str, Arc<Mutex<Vec<String>>>);
 #[async_trait]
 impl EngineStreams for Node {
     async fn open(&self, _: NodeId) -> Result<BoxDuplex, ControlError> {
-        let (answer, lines) = (self.0, Arc::clone(&self.1));
+        let answer = self.0;
+        let lines = Arc::clone(&self.1);
         let (client, mut server) = tokio::io::duplex(4096);
         tokio::spawn(async move {
             let mut head = String::new();

@@ -33,8 +33,10 @@ impl Lineage {
         fn all<T>(list: &Option<Vec<T>>) -> &[T] {
             list.as_deref().unwrap_or_default()
         }
-        let (layers, steps) = (all(&self.rootfs.diff_ids), all(&self.history));
-        let (earlier_layers, earlier_steps) = (all(&ancestor.rootfs.diff_ids), all(&ancestor.history));
+        let layers = all(&self.rootfs.diff_ids);
+        let steps = all(&self.history);
+        let earlier_layers = all(&ancestor.rootfs.diff_ids);
+        let earlier_steps = all(&ancestor.history);
         let is_longer = layers.len() > earlier_layers.len() || steps.len() > earlier_steps.len();
         let is_same = |(own, earlier): (&Value, &Value)| own.get("created_by") == earlier.get("created_by");
         let has_steps = steps.len() >= earlier_steps.len() && steps.iter().zip(earlier_steps).all(is_same);
@@ -81,9 +83,10 @@ mod tests {
 
     #[test]
     fn images_with_the_same_layers_are_told_apart_by_their_steps() {
-        let (base, child) = (image(&["a"], &["ADD"]), image(&["a"], &["ADD", "LABEL x"]));
-        let (sibling, grandchild) =
-            (image(&["a"], &["ADD", "LABEL y"]), image(&["a", "b"], &["ADD", "LABEL x", "RUN"]));
+        let base = image(&["a"], &["ADD"]);
+        let child = image(&["a"], &["ADD", "LABEL x"]);
+        let sibling = image(&["a"], &["ADD", "LABEL y"]);
+        let grandchild = image(&["a", "b"], &["ADD", "LABEL x", "RUN"]);
         assert!(child.descends_from(&base) && grandchild.descends_from(&base) && grandchild.descends_from(&child));
         assert!(!base.descends_from(&child) && !sibling.descends_from(&child) && !grandchild.descends_from(&sibling));
         assert!(!image(&["c"], &["ADD", "LABEL x"]).descends_from(&base));

@@ -98,9 +98,12 @@ async fn build(
         url => Context::Url(url.to_owned()),
     };
     let (lines, mut sent) = lines();
-    let (credentials, agent) = (credentials(&headers), user_agent(&headers).to_owned());
+    let credentials = credentials(&headers);
+    let agent = user_agent(&headers).to_owned();
     let client = ClassicClient { lines, credentials, agent, is_classic: query.is_classic, partial: Mutex::default() };
-    let (is_quiet, names, id) = (query.quiet, query.names.clone(), query.build_id.clone());
+    let is_quiet = query.quiet;
+    let names = query.names.clone();
+    let id = query.build_id.clone();
     let request = build_request(query, context, Arc::new(client));
     let mut work: Work = Box::pin(async move {
         let built = async {
@@ -184,7 +187,9 @@ pub(super) fn build_request(query: BuildQuery, context: Context, client: Arc<dyn
         outputs: _,
         is_classic: _,
     } = query;
-    let (dockerfile_source, contexts, cache_inline) = (None, Default::default(), false);
+    let dockerfile_source = None;
+    let contexts = Default::default();
+    let cache_inline = false;
     BuildRequest {
         dockerfile,
         dockerfile_source,

@@ -15,7 +15,8 @@ pub(crate) fn add(request: &mut Request, logins: &Logins) {
     if request.extensions().get::<StackLimit>().is_some_and(|limit| !limit.has(stack)) {
         return;
     }
-    let (own, mut all) = (credentials(request.headers()), Credentials::default());
+    let own = credentials(request.headers());
+    let mut all = Credentials::default();
     for registry in own.keys().chain(logins.logins.iter().map(|login| &login.registry)) {
         if let Some(auth) = logins.for_registry(stack, registry, own.get(registry).cloned()) {
             all.insert_under(registry.clone(), &auth);

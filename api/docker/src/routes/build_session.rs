@@ -37,7 +37,8 @@ pub(super) fn build(session: SessionBuild, running: Arc<Running>, query: BuildQu
                 url => Context::Url(url.to_owned()),
             };
             let dockerfile = (query.remote == SESSION).then(|| session.folder("dockerfile"));
-            let (names, outputs) = (query.names.clone(), query.outputs.clone());
+            let names = query.names.clone();
+            let outputs = query.outputs.clone();
             let mut request = build_request(query, context, session.client());
             request.dockerfile_source = dockerfile;
             session.run(request, &names, outputs).await

@@ -110,7 +110,8 @@ fn malformed_reference(image: &str) -> Option<ApiError> {
 
 /// Applies what differs between the versions of the API to a request. Returns warnings.
 fn for_version(body: &mut json::ContainerCreate, version: ApiVersion) -> Result<Vec<String>, ApiError> {
-    let (host, endpoints) = (&mut body.host_config, &body.networking_config.endpoints_config);
+    let host = &mut body.host_config;
+    let endpoints = &body.networking_config.endpoints_config;
     if version < ApiVersion(1, 40) && host.ipc_mode.is_empty() {
         "shareable".clone_into(&mut host.ipc_mode);
     }
@@ -151,7 +152,8 @@ pub(super) async fn check_addresses(
 
 /// Resolves the containers that the new one shares something with.
 async fn join_others(app: &App, new: &mut NewContainer) -> Result<(), ApiError> {
-    let (sharing, config) = (&new.sharing, &mut new.config);
+    let sharing = &new.sharing;
+    let config = &mut new.config;
     if let Some(other) = &sharing.pid_of {
         config.isolation.pid_of = Some(find(app, other).await?.config.id);
     }
@@ -168,7 +170,8 @@ async fn join_others(app: &App, new: &mut NewContainer) -> Result<(), ApiError> 
     }
     for link in &new.links {
         let target = link_target(app, &link.name).await?;
-        let (container, name) = (target.config.id, target.config.name);
+        let container = target.config.id;
+        let name = target.config.name;
         config.links.push(ContainerLink { container, name, alias: link.alias.clone() });
     }
     Ok(())

@@ -129,7 +129,8 @@ async fn make_image(
     AnyJson(config): AnyJson<ContainerCreate>,
 ) -> Result<(StatusCode, axum::Json<Committed>), ApiError> {
     let first = |key: &str| pairs.iter().find(|(name, _)| name == key).map_or("", |(_, value)| value.as_str());
-    let (container, repository) = (first("container"), first("repo"));
+    let container = first("container");
+    let repository = first("repo");
     if container.is_empty() {
         return Err(ApiError::bad_request("bad parameter: 'container' cannot be empty"));
     }

@@ -63,7 +63,9 @@ pub(crate) async fn list(
     RawQuery(text): RawQuery,
     Query(query): Query<ListQuery>,
 ) -> Result<axum::Json<Vec<json::ContainerSummary>>, ApiError> {
-    let (scope, limit, has_bounds) = (Scope::of(socket, &query.filters), query.limit(), query.has_bounds());
+    let scope = Scope::of(socket, &query.filters);
+    let limit = query.limit();
+    let has_bounds = query.has_bounds();
     if let Some(project) = scope.as_ref().and_then(|scope| scope.project.as_ref()) {
         refusals::begin_command(&app, project, &headers, peer.as_deref())?;
     }
@@ -184,7 +186,8 @@ impl Bounds {
 }
 
 fn matches(container: &Container, filters: &Filters, bounds: &Bounds) -> Result<bool, ApiError> {
-    let (config, state) = (&container.config, &container.state);
+    let config = &container.config;
+    let state = &container.state;
     for key in ["publish", "expose"] {
         for value in filters.get(key) {
             ports::port_range(&value)?;

@@ -65,7 +65,8 @@ async fn stats(
         let is_wanted = measured.as_ref().is_none_or(|measured| !is_complete || measured.before.is_some());
         std::future::ready(is_wanted)
     });
-    let (name, id) = (config.shown_name().to_owned(), config.id.to_string());
+    let name = config.shown_name().to_owned();
+    let id = config.id.to_string();
     let show = move |measured: Option<Measured>| {
         // Other clients may have been watching for a while.
         let measured = measured.map(|all| if is_complete { all } else { Measured { before: None, ..all } });

@@ -68,7 +68,8 @@ async fn prune(
 ) -> Result<axum::Json<json::ContainersPruned>, ApiError> {
     query.filters.only(&PruneFilter::KEYS)?;
     let prune_filter = query.filters.prune_filter((app.local.clock)())?;
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+    let mut deleted = Vec::new();
+    let mut reclaimed = 0;
     for container in app.engine().containers(true).await? {
         let ended = matches!(
             container.state.status,
@@ -364,7 +365,9 @@ async fn attach_websocket(
     let answer = websocket::handshake(request.headers())?;
     let mut streams = query.streams();
     if version < ApiVersion(1, 42) {
-        (streams.stdin, streams.stdout, streams.stderr) = (true, true, true);
+        streams.stdin = true;
+        streams.stdout = true;
+        streams.stderr = true;
     }
     let attached = local.engine.attach(&id, streams).await?;
     websocket::connect(request, attached, detach, version, &local.stream_tasks);
@@ -448,7 +451,8 @@ async fn logs(
     let wanted = query.read()?;
     let tty = local.engine.container(&id).await?.config.spec.tty;
     let lines = local.engine.logs(&id, wanted).await?;
-    let (stamps, details) = (query.timestamps.0, query.details.0);
+    let stamps = query.timestamps.0;
+    let details = query.details.0;
     let frame = move |line: LogLine| {
         let details = details.then(|| log_lines::details(&line.attributes));
         log_lines::encode(&line, stamps, details.as_deref(), tty)

@@ -55,8 +55,9 @@ async fn measure(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<json::DiskUsage, ApiError> {
     let engine = app.engine();
-    let (mut images, containers, mut volumes) =
-        (engine.images().await?, engine.containers(true).await?, engine.volumes().await?);
+    let mut images = engine.images().await?;
+    let containers = engine.containers(true).await?;
+    let mut volumes = engine.volumes().await?;
     images.retain(|_| is_wanted("image"));
     volumes.retain(|_| is_wanted("volume"));
     let now = (app.local.clock)();

@@ -68,7 +68,8 @@ async fn follow(
     Query(query): Query<EventsQuery>,
 ) -> Result<Response, ApiError> {
     let moment = |text: &str| parse_time(text).map_err(ApiError::bad_request);
-    let (since, until) = (moment(&query.since)?, moment(&query.until)?);
+    let since = moment(&query.since)?;
+    let until = moment(&query.until)?;
     if let (Some(since), Some(until)) = (since, until)
         && until < since
     {
@@ -88,7 +89,9 @@ async fn follow(
     let (past, live): (Vec<_>, Vec<_>) = feeds.into_iter().map(|EventFeed { past, live }| (past, live)).unzip();
     let mut past: Vec<Event> = past.concat();
     past.sort_by_key(|event| event.at);
-    let (wants_past, from, to) = (since.is_some() || until.is_some(), since.unwrap_or(0), until.unwrap_or(u64::MAX));
+    let wants_past = since.is_some() || until.is_some();
+    let from = since.unwrap_or(0);
+    let to = until.unwrap_or(u64::MAX);
     past.retain(|event| wants_past && (from..=to).contains(&nanos(event)));
     let live = stream::select_all(live).scan((), |(), event| std::future::ready(unless_behind(event)));
     let live: BoxStream<'static, Event> = match until {
@@ -202,7 +205,8 @@ mod tests {
 
     fn event(kind: EventKind, action: &str, attributes: &[(&str, &str)]) -> Event {
         let attributes = attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        let (action, id) = (action.into(), "0123abcd".into());
+        let action = action.into();
+        let id = "0123abcd".into();
         Event {
             kind,
             action,

@@ -92,7 +92,8 @@ async fn hook(app: App, Path(stack): Path<String>, headers: HeaderMap, body: Bod
     let control = app.control()?;
     let header = |name: &str| headers.get(name)?.to_str().ok();
     let mut verifier = Verifier::of(&*control.state(), &stack, header).ok_or_else(refusal)?;
-    let (mut parts, mut bytes) = (body.into_data_stream(), 0);
+    let mut parts = body.into_data_stream();
+    let mut bytes = 0;
     while let Some(part) = parts.next().await {
         let part = part.map_err(|_| refusal())?;
         bytes += part.len();

@@ -46,7 +46,8 @@ pub(crate) async fn task(
 }
 
 fn respond(lines: BoxStream<'static, ServiceLogItem>, query: &LogsQuery, tty: bool, version: ApiVersion) -> Response {
-    let (stamps, details) = (query.timestamps.0, query.details.0);
+    let stamps = query.timestamps.0;
+    let details = query.details.0;
     // A terminal's log has no frame for errors: it has the warning as a line, and breaks off at its end.
     let is_incomplete = Arc::new(AtomicBool::new(false));
     let was_incomplete = Arc::clone(&is_incomplete);

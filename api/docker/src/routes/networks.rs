@@ -194,7 +194,7 @@ async fn find_local(app: &App, reference: &str) -> Result<Option<LocalNetwork>, 
     if let Some(exact) = networks.iter().find(|n| n.name == reference || n.id == reference) {
         return Ok(Some(exact.clone()));
     }
-    let prefixed = Vec::from_iter(networks.into_iter().filter(|n| n.id.starts_with(reference)));
+    let prefixed: Vec<_> = networks.into_iter().filter(|n| n.id.starts_with(reference)).collect();
     let Ok([network]) = <[_; 1]>::try_from(prefixed) else { return Ok(None) };
     // An overlay named `db` wins over an id that starts with `db`.
     let is_name = may_be_name(reference) && is_cluster_name(app, reference).await?;
@@ -279,7 +279,8 @@ async fn prune(app: App, Query(query): Query<ListQuery>) -> Result<axum::Json<js
     let unused = |id: &str| !containers.iter().any(|c| c.networks.iter().any(|e| e.network_id == id));
     let mut deleted = Vec::new();
     for network in cluster_networks(&app).await? {
-        let (id, spec) = (network.id.to_string(), &network.spec);
+        let id = network.id.to_string();
+        let spec = &network.spec;
         let is_selected = prune_filter.matches(&spec.annotations.labels, network.meta.created_at);
         let wanted = !spec.ingress && is_selected && unused(&id);
         if wanted && app.control()?.remove_network(&id).await.is_ok() {

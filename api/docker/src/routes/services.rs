@@ -161,10 +161,12 @@ async fn update(
     if !rollback && autoscale::has_any(&spec.annotations.labels) {
         let present = control.service(&id).await?.service;
         let is_scaling = present.spec.mode != spec.mode && present.meta.version == at && present.spec.task == spec.task;
-        warnings.extend(is_scaling.then(|| {
-            "the service is autoscaled and keeps its tasks: change its labels skep.autoscale.min and .max instead"
-                .into()
-        }));
+        if is_scaling {
+            warnings.push(
+                "the service is autoscaled and keeps its tasks: change its labels skep.autoscale.min and .max instead"
+                    .into(),
+            );
+        }
     }
     let before = control.state().service_named(&spec.annotations.name);
     if let Some(before) = &before {

@@ -84,7 +84,8 @@ struct ResetQuery {
 ///
 /// Query: `path`, `node`, `empty`.
 async fn reset(file: File, Query(query): Query<ResetQuery>) -> Result<Response, ApiError> {
-    let (control, stack) = (file.app.control()?, file.stack.clone());
+    let control = file.app.control()?;
+    let stack = file.stack.clone();
     let response = file.call(FileOperation::Reset { stays_empty: query.empty.0 }, Body::empty()).await?;
     if response.status().is_success() {
         inventory::note_reset(&*control, &stack).await?;

@@ -102,7 +102,7 @@ async fn revisions(
     Path(name): Path<String>,
     Query(query): Query<RevisionsQuery>,
 ) -> Result<Json<Vec<RevisionJson>>, ApiError> {
-    let mut all = Vec::from_iter(Stacks::new(app.backend)?.revisions(&name).await?.into_iter().map(RevisionJson));
+    let mut all: Vec<_> = Stacks::new(app.backend)?.revisions(&name).await?.into_iter().map(RevisionJson).collect();
     Ok(Json(if query.last.0 { all.pop().into_iter().collect() } else { all }))
 }
 

@@ -40,7 +40,8 @@ async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<
     if !query.filters.any("runtime", |runtime| runtime == "container") {
         return Ok(axum::Json([(); 0]).into_response());
     }
-    let (tasks, state) = (control.tasks(&filter).await?, control.state());
+    let tasks = control.tasks(&filter).await?;
+    let state = control.state();
     Ok(crate::list::answer(tasks, move |view| show(view, &*state)).await)
 }
 
@@ -111,7 +112,8 @@ mod tests {
             world.node("w1").state = NodeState::Down;
             world.node("w1").message = message.into();
             world.tasks[0].desired = TaskState::Running;
-            let (task, vitals) = (world.tasks[0].clone().into(), TaskVitals::default());
+            let task = world.tasks[0].clone().into();
+            let vitals = TaskVitals::default();
             let view = TaskView { task, container: None, vitals, networks: Vec::new(), job_iteration: None };
             let shown = show(&view, &world.state());
             assert_eq!([shown.desired_state, shown.status.state], expected);

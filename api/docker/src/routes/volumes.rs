@@ -125,7 +125,7 @@ pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> 
 /// Refuses a container that would get an empty volume in place of a stack's. Returns warnings about other copies.
 pub(super) async fn check_owners(app: &App, spec: &ContainerSpec) -> Result<Vec<String>, ApiError> {
     let mut warnings = Vec::new();
-    let names = Vec::from_iter(spec.mounts.iter().filter_map(|mount| mount.local_volume()).map(str::to_owned));
+    let names: Vec<_> = spec.mounts.iter().filter_map(|mount| mount.local_volume()).map(str::to_owned).collect();
     let Some(owners) = app.backend.other_owners(names.clone()).await else {
         for name in names {
             if app.engine().volume(&name).await.is_err() {
@@ -152,7 +152,8 @@ pub(super) async fn beside_backups(app: &App, spec: &ContainerSpec) -> Vec<Strin
     if control.state().cluster().is_none_or(|cluster| cluster.backup_targets.is_empty()) {
         return Vec::new();
     }
-    let (now, mut names) = ((app.local.clock)(), Vec::new());
+    let now = (app.local.clock)();
+    let mut names = Vec::new();
     for mount in &spec.mounts {
         let Some(name) = mount.local_volume().filter(|name| !is_anonymous(name)) else { continue };
         let found = app.engine().volume(name).await.ok();

@@ -72,7 +72,7 @@ pub(crate) async fn check(State(deliveries): State<Deliveries>, request: Request
     let uri = request.uri().clone();
     // `docker wait` has no condition.
     let is_run = is_cli && matches!(uri.query(), Some("condition=next-exit" | "condition=removed"));
-    match Vec::from_iter(uri.path().split('/'))[..] {
+    match uri.path().split('/').collect::<Vec<_>>()[..] {
         ["", "exec", id, "start"] => deliveries.record(id, request, next).await,
         ["", "containers", id, "attach"] if is_cli => deliveries.record(id, request, next).await,
         ["", "exec", id, "json"] => {

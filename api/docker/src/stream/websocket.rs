@@ -38,7 +38,8 @@ pub(crate) fn handshake(headers: &HeaderMap) -> Result<Response, ApiError> {
     if !text(UPGRADE).eq_ignore_ascii_case("websocket") || key.is_empty() {
         return Err(ApiError::bad_request("this route needs a WebSocket: the request has no handshake (RFC 6455)"));
     }
-    let (origin, host) = (text(ORIGIN), text(HOST));
+    let origin = text(ORIGIN);
+    let host = text(HOST);
     if !origin.is_empty() && !is_same_host(origin, host) {
         return Err(ApiError::forbidden(format!("a page of {origin} may not attach to containers of {host}")));
     }
@@ -78,7 +79,9 @@ pub(crate) fn connect(
 
 /// Copies messages in both directions until the output ends, the client detaches or closes the connection.
 async fn serve(socket: WebSocketStream<TokioIo<Upgraded>>, attached: Attached, detach: Detach, as_bytes: bool) {
-    let (tty, mut input, mut output) = (attached.tty, attached.input, attached.output.fuse());
+    let tty = attached.tty;
+    let mut input = attached.input;
+    let mut output = attached.output.fuse();
     let mut detach = if tty { detach } else { Detach::never() };
     let (mut to_client, mut from_client) = socket.split();
     let message = |bytes: Bytes| match as_bytes {

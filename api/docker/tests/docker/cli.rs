@@ -239,7 +239,8 @@ async fn the_cli_reaches_containers_of_tasks_on_other_nodes() {
         use skep_backend::Engine;
         docker.world.engine("nodeB").containers(true).await.unwrap()[0].config.clone()
     };
-    let (id, name) = (remote.id.to_string(), remote.name.as_str());
+    let id = remote.id.to_string();
+    let name = remote.name.as_str();
     assert_eq!(docker.ok(&["logs", name]).await, "hello\n");
     assert_eq!(docker.ok(&["inspect", "-f", "{{.State.Status}}", &id[..12]]).await, "running\n");
     let ran = docker.run(&["exec", name, "sh", "-c", "echo o; echo e >&2; exit 4"]).await;

@@ -107,7 +107,8 @@ impl Replay {
     }
 
     async fn exchange(&mut self, command: &str, recorded: &Value) {
-        let (method, path) = (recorded["method"].as_str().unwrap(), recorded["path"].as_str().unwrap());
+        let method = recorded["method"].as_str().unwrap();
+        let path = recorded["path"].as_str().unwrap();
         let path = self.at_current_version(&self.translate(path)).await;
         let body = recorded["req_body"].get("json");
         let (status, kind, bytes) = self.send(method, &path, body).await;

@@ -19,7 +19,8 @@ async fn a_missing_container_is_reported_before_a_missing_websocket_handshake() 
 
 #[tokio::test]
 async fn a_malformed_image_name_is_invalid_and_an_unknown_id_is_missing() {
-    let (face, id) = (Face::open().await, "a".repeat(64));
+    let face = Face::open().await;
+    let id = "a".repeat(64);
     let create = async |image: &str| face.ask("POST", "/containers/create", &json!({"Image": image})).await;
     assert_eq!(create(&format!("bb:sha256:{id}")).await, (400, json!({"message": "invalid reference format"})));
     for image in [format!("bb:{id}"), format!("sha256:{id}"), id] {
@@ -80,7 +81,8 @@ async fn a_volume_is_not_created_with_a_backup_that_would_never_be_made() {
 
 #[tokio::test]
 async fn compose_is_warned_of_such_a_backup_instead() {
-    let (face, project) = (Face::open().await, "com.docker.compose.project");
+    let face = Face::open().await;
+    let project = "com.docker.compose.project";
     let volume = json!({"Name": "data", "Labels": {"skep.bakup": "@daily", project: "shop"}});
     assert_eq!(face.ask("POST", "/volumes/create", &volume).await.0, 201);
     let container =

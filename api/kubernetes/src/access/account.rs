@@ -21,7 +21,8 @@ pub async fn create(
     role: Role,
     expires: Timestamp,
 ) -> Result<(String, Option<String>), ControlError> {
-    let (world, invalid) = (World(control.current_state().await?), |text| Err(ControlError::InvalidArgument(text)));
+    let world = World(control.current_state().await?);
+    let invalid = |text| Err(ControlError::InvalidArgument(text));
     let (cluster_role, aud) = match role {
         Role::Admin => ("admin", vec![ISSUER.into()]),
         Role::Viewer => ("view", vec![ISSUER.into(), token::OF_VIEWER.into()]),
@@ -43,7 +44,8 @@ pub async fn create(
         "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
         "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": cluster_role}});
     put("RoleBinding", binding).await?;
-    let (iat, exp) = (world.0.now().0 / 1000, expires.0 / 1000);
+    let iat = world.0.now().0 / 1000;
+    let exp = expires.0 / 1000;
     let claims = Claims { iss: ISSUER.into(), sub: user(namespace, name), aud, iat, exp, jti: uid };
     let level = world.document(known("Namespace"), "", namespace).map(|record| Policy::of_document(&record).enforce);
     let is_open = role == Role::Admin && level.is_none_or(|level| level == Policy::of_labels(&Labels::new()).enforce);

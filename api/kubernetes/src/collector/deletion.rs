@@ -26,7 +26,8 @@ pub struct Deletion {
 impl Deletion {
     /// `None` if the object is terminating already, and nothing changes.
     pub fn step(self, world: &World, document: &Document) -> Option<Step> {
-        let (before, kind) = (Metadata::of(document), kinds::of(document).map_or("", |kind| kind.kind));
+        let before = Metadata::of(document);
+        let kind = kinds::of(document).map_or("", |kind| kind.kind);
         let mut finalizers = before.finalizers.clone();
         if let Some(propagation) = self.propagation {
             let wanted = match propagation {

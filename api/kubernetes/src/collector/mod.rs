@@ -67,11 +67,11 @@ impl StackPlanner for Collector {
 
     fn plan(&self, state: &Arc<dyn ClusterState>, _: &str, now: Timestamp) -> StackPlan {
         let Plan { steps, pause } = self.collect(&World(Arc::clone(state)), now);
-        let mut steps = Vec::from_iter(steps.into_values().take(MAX_STEPS));
+        let mut steps: Vec<_> = steps.into_values().take(MAX_STEPS).collect();
         // Neighbours of one kind are executed together.
         steps.sort_by_key(|step| matches!(step, Step::Put(_)));
-        let (actions, recheck_at) =
-            (steps.into_iter().map(Action::from).collect(), pause.map(|pause| now.after(pause)));
+        let actions = steps.into_iter().map(Action::from).collect();
+        let recheck_at = pause.map(|pause| now.after(pause));
         StackPlan { actions, recheck_at, ..StackPlan::default() }
     }
 
@@ -83,7 +83,8 @@ impl StackPlanner for Collector {
 
 impl Collector {
     pub fn collect(&self, world: &World, now: Timestamp) -> Plan {
-        let (graph, mut plan) = (self.graph(world), Plan::default());
+        let graph = self.graph(world);
+        let mut plan = Plan::default();
         for (document, metadata) in graph.objects.values() {
             let step = graph.follow_owners(document, metadata, &mut plan);
             let step =
@@ -107,7 +108,8 @@ impl Collector {
             if *version != document.meta.version {
                 let read = Some(Metadata::of(&document))
                     .filter(|read| read.is_terminating() || !read.owner_references.is_empty());
-                (*version, *metadata) = (document.meta.version, read.map(Arc::new));
+                *version = document.meta.version;
+                *metadata = read.map(Arc::new);
             }
             let Some(metadata) = metadata.clone() else { continue };
             for owner in metadata.owner_references.iter().filter_map(|owner| crate::view::meta::id_of(&owner.uid)) {
@@ -139,7 +141,8 @@ impl Graph<'_> {
 
     /// Deletes an object that has no owner left, or removes its references to those that are gone.
     fn follow_owners(&self, document: &Document, metadata: &Metadata, plan: &mut Plan) -> Option<Step> {
-        let owners = Vec::from_iter(metadata.owner_references.iter().map(|owner| (owner, self.owner(document, owner))));
+        let owners: Vec<_> =
+            metadata.owner_references.iter().map(|owner| (owner, self.owner(document, owner))).collect();
         let has = |wanted: Owner| owners.iter().any(|(_, owner)| *owner == wanted);
         if has(Owner::Computed) {
             plan.recheck(LONGEST_PAUSE);
@@ -148,7 +151,7 @@ impl Graph<'_> {
         let is_released = has(Owner::Orphaning) && !owners::is_revision(document);
         if has(Owner::Present) || has(Owner::Computed) || is_released {
             let gone = owners.iter().filter(|(_, owner)| !matches!(owner, Owner::Present | Owner::Computed));
-            let gone = Vec::from_iter(gone.map(|(reference, _)| &reference.uid));
+            let gone: Vec<_> = gone.map(|(reference, _)| &reference.uid).into_iter().collect();
             return (!gone.is_empty())
                 .then(|| owners::rewrite(document, |owner| !gone.iter().any(|uid| owner["uid"] == **uid)))?;
         }
@@ -172,7 +175,8 @@ impl Graph<'_> {
 
     /// The next step for a terminating object.
     fn finish(&self, document: &Document, metadata: &Metadata, now: Timestamp, plan: &mut Plan) -> Option<Step> {
-        let (world, kind) = (self.world, kinds::of(document));
+        let world = self.world;
+        let kind = kinds::of(document);
         let name = kind.map_or("", |kind| kind.kind);
         let contents = match name {
             "Namespace" => world.contents(document.name()),
@@ -197,7 +201,7 @@ impl Graph<'_> {
             CLEANUP => name == DEFINITION && contents.is_empty(),
             _ => false,
         };
-        let left = Vec::from_iter(metadata.finalizers.iter().filter(|finalizer| !is_done(finalizer)));
+        let left: Vec<_> = metadata.finalizers.iter().filter(|finalizer| !is_done(finalizer)).collect();
         if left.is_empty() && !lingers(world, document) {
             return Some(Step::RemoveDocument(document.id, document.meta.version));
         }

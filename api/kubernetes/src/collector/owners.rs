@@ -25,7 +25,8 @@ pub enum Owner {
 
 impl Graph<'_> {
     pub(super) fn owner(&self, dependent: &Document, reference: &OwnerReference) -> Owner {
-        let (world, namespace) = (self.world, dependent.namespace());
+        let world = self.world;
+        let namespace = dependent.namespace();
         let stored = meta::id_of(&reference.uid).and_then(|id| world.0.document_with(id));
         if let Some(owner) = stored.filter(|owner| namespace.is_empty() || ["", namespace].contains(&owner.namespace()))
         {

@@ -31,7 +31,7 @@ pub fn plan(world: &World, plan: &mut Plan) {
     let data = json!({"ca.crt": cluster.trusted_roots()});
     let records = world.documents(known("Namespace"), None);
     let active = records.iter().filter(|record| !Metadata::of(record).is_terminating()).map(|record| record.name());
-    for namespace in BTreeSet::from_iter(active.chain(ALWAYS)) {
+    for namespace in active.chain(ALWAYS).collect::<BTreeSet<_>>() {
         let stored = world.document(known("ConfigMap"), namespace, NAME);
         let new = || {
             json!({"apiVersion": "v1", "kind": "ConfigMap",

@@ -70,7 +70,9 @@ pub fn check(world: &World, old: Option<&Value>, object: &Value, causes: &mut Ca
 }
 
 fn check_group(spec: &Spec, object: &Value, causes: &mut Causes) {
-    let (group, plural, metadata) = (&spec.group, &spec.names.plural, &object["metadata"]);
+    let group = &spec.group;
+    let plural = &spec.names.plural;
+    let metadata = &object["metadata"];
     if !is_subdomain(group) || !group.contains('.') {
         causes.invalid("spec.group", &json!(group), "should be a domain with at least one dot");
     }
@@ -95,11 +97,10 @@ fn check_names(world: &World, spec: &Spec, causes: &mut Causes) {
     let all = |names: &Names| {
         let Names { plural, singular, kind, list_kind, short_names, .. } = names.clone();
         let short = short_names.into_iter().map(|name| ("shortNames", name));
-        Vec::from_iter(
-            [("plural", plural), ("singular", singular), ("kind", kind), ("listKind", list_kind)]
-                .into_iter()
-                .chain(short),
-        )
+        [("plural", plural), ("singular", singular), ("kind", kind), ("listKind", list_kind)]
+            .into_iter()
+            .chain(short)
+            .collect::<Vec<_>>()
     };
     let documents = world.documents(known(DEFINITION), None);
     let is_sibling = |name: &str| {
@@ -164,7 +165,8 @@ fn check_paths(version: &VersionSpec, path: &str, causes: &mut Causes) {
 pub fn set_status(world: &World, object: &mut Value) {
     let spec = Spec::deserialize(&object["spec"]).unwrap_or_default();
     let list = |key: &str| object["status"][key].as_array().cloned().unwrap_or_default();
-    let (mut versions, mut conditions) = (list("storedVersions"), list("conditions"));
+    let mut versions = list("storedVersions");
+    let mut conditions = list("conditions");
     let storage = spec.versions.iter().find(|version| version.storage).map(|version| json!(version.name));
     versions.extend(storage.filter(|name| !versions.contains(name)));
     for (name, reason, message) in [

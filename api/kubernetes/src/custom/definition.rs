@@ -137,7 +137,8 @@ pub fn written_schema(definition: &Value, version: usize) -> &Value {
 impl Definition {
     /// `None` if the document cannot be read. Its kind is then not served, and its objects stay.
     pub fn of(document: &Document) -> Option<Self> {
-        let (object, metadata) = (document.object().ok()?, Metadata::of(document));
+        let object = document.object().ok()?;
+        let metadata = Metadata::of(document);
         let Spec { group, names, scope, versions, conversion, .. } = Spec::deserialize(&object["spec"]).ok()?;
         let version = |(at, spec): (usize, VersionSpec)| {
             let plain = || format!("{group}/{} {} is deprecated", spec.name, names.kind);

@@ -9,20 +9,23 @@ pub fn is_plain(path: &str) -> bool {
 
 /// The first value that the path selects; `None` also for other syntax.
 pub fn first<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
-    let (mut found, mut rest) = (vec![object], path.trim());
+    let mut found = vec![object];
+    let mut rest = path.trim();
     while !rest.is_empty() && !found.is_empty() {
         if let Some(inner) = rest.strip_prefix("[?(") {
             let (condition, after) = inner.split_once(")]")?;
-            (found, rest) =
-                (found.into_iter().flat_map(children).filter(|item| holds(item, condition)).collect(), after);
+            found = found.into_iter().flat_map(children).filter(|item| holds(item, condition)).collect();
+            rest = after;
         } else if let Some(inner) = rest.strip_prefix('[') {
             let (step, after) = inner.split_once(']')?;
-            (found, rest) = (found.into_iter().flat_map(|value| select(value, step)).collect(), after);
+            found = found.into_iter().flat_map(|value| select(value, step)).collect();
+            rest = after;
         } else {
             let name = rest.strip_prefix('.')?;
             let is_end = |(at, c): &(usize, char)| matches!(c, '.' | '[') && !name[..*at].ends_with('\\');
             let (name, after) = name.split_at(name.char_indices().find(is_end).map_or(name.len(), |(at, _)| at));
-            (found, rest) = (found.into_iter().flat_map(|value| select(value, name)).collect(), after);
+            found = found.into_iter().flat_map(|value| select(value, name)).collect();
+            rest = after;
         }
     }
     found.into_iter().next()

@@ -35,7 +35,9 @@ pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
 
 /// In RE2, Perl's classes are ASCII, classes have no set operators, and a brace that begins no count is a letter.
 fn translate(pattern: &str) -> String {
-    let (mut out, mut rest, mut is_in_class) = (String::new(), pattern, false);
+    let mut out = String::new();
+    let mut rest = pattern;
+    let mut is_in_class = false;
     while let Some(c) = rest.chars().next() {
         let after = &rest[c.len_utf8()..];
         let through = |end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());

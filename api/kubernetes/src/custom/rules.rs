@@ -121,7 +121,8 @@ pub fn conditions_hold(texts: &[&str], request: &Value) -> Result<bool, String> 
 
 /// Counts a step with each call, and returns whether the budget is spent.
 fn budget() -> impl Fn() -> bool + Send + Sync {
-    let (steps, deadline) = (AtomicU64::new(0), Deadline::after(MAX_TIME));
+    let steps = AtomicU64::new(0);
+    let deadline = Deadline::after(MAX_TIME);
     move || steps.fetch_add(1, Ordering::Relaxed) > MAX_STEPS || deadline.is_interrupted()
 }
 

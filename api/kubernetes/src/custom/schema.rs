@@ -171,7 +171,9 @@ impl Schema {
                     Some(schema) => schema.prune(value, &path, empty, findings),
                     None if self.keeps_unknown || self.r#type != Some(Type::Object) => {}
                     None => {
-                        findings.unknown.extend((findings.unknown.len() < MAX_FINDINGS).then(|| path.to_string()));
+                        if findings.unknown.len() < MAX_FINDINGS {
+                            findings.unknown.push(path.to_string());
+                        }
                         return false;
                     }
                 }

@@ -62,7 +62,9 @@ impl Walk<'_> {
             self.node(inner, &written["properties"][name], &format!("{path}.properties[{name}]"));
         }
         for (key, inner) in [("items", &schema.items), ("additionalProperties", &schema.values)] {
-            if let Some(inner) = inner.as_ref().filter(|_| written[key].is_object()) {
+            if let Some(inner) = inner.as_ref()
+                && written[key].is_object()
+            {
                 self.node(inner, &written[key], &format!("{path}.{key}"));
             }
         }
@@ -87,7 +89,8 @@ impl Walk<'_> {
 
     fn default(&mut self, schema: &Schema, path: &str) {
         let Some(mut default) = schema.default.clone() else { return };
-        let (name, mut findings) = (format!("{path}.default"), Findings::default());
+        let name = format!("{path}.default");
+        let mut findings = Findings::default();
         let path = Path::Field(&Path::Root, &name);
         schema.prune(&mut default, &path, Empty::Kept, &mut findings);
         if !findings.unknown.is_empty() {

@@ -67,7 +67,9 @@ pub fn apply(
     let wanted = owned(layout, config, budget)?;
     let mut object = live.cloned().unwrap_or_else(|| config.clone());
     let mut owners = owners(layout, &object, budget)?;
-    if let Some(live) = live.filter(|_| owners.is_empty()) {
+    if owners.is_empty()
+        && let Some(live) = live
+    {
         let last = live.pointer(LAST_APPLIED).and_then(Value::as_str).filter(|_| manager.subresource.is_empty());
         let last = last.and_then(|text| crate::request::parse(text.as_bytes(), "").ok()).filter(Value::is_object);
         let applied = last.map(|last| owned(layout, &last, budget)).transpose()?.unwrap_or_default();
@@ -82,7 +84,8 @@ pub fn apply(
     let before = own.map(|at| owners.remove(at).paths).unwrap_or_default();
     let mut conflicts = Vec::new();
     if let Some(live) = live {
-        let (old, new) = (Index::of(layout, live), Index::of(layout, &object));
+        let old = Index::of(layout, live);
+        let new = Index::of(layout, &object);
         let differs = |path: &&Vec<String>| !is_item_itself(path) && old.find(path) != new.find(path);
         for other in &mut owners {
             let lost: Vec<Vec<String>> =
@@ -121,7 +124,8 @@ pub fn track(layout: Layout<'_>, old: &Value, new: &mut Value, manager: FieldMan
         super::merge(new, &json!({"metadata": {"managedFields": null}}));
         return Ok(());
     }
-    let (before, after) = (Index::of(layout, old), Index::of(layout, new));
+    let before = Index::of(layout, old);
+    let after = Index::of(layout, new);
     let is_changed = |path: &Vec<String>| {
         if is_item_itself(path) { before.find(path).is_none() } else { before.find(path) != after.find(path) }
     };

@@ -19,7 +19,8 @@ pub fn json(object: &mut Value, patch: &Value) -> Result<(), Refusal> {
     let Patch(operations) =
         Patch::deserialize(patch).map_err(|error| Refusal::bad(format!("no JSON patch: {error}")))?;
     let invalid = |text: String| Refusal::new(422, "Invalid", format!("the patch cannot be applied: {text}"));
-    let (mut budget, mut copied) = (Budget::default(), 0);
+    let mut budget = Budget::default();
+    let mut copied = 0;
     for (number, operation) in operations.iter().enumerate() {
         let (from, value) = match operation {
             PatchOperation::Add(add) => (None, Some(&add.value)),
@@ -28,7 +29,8 @@ pub fn json(object: &mut Value, patch: &Value) -> Result<(), Refusal> {
             PatchOperation::Move(moved) => (Some(moved.from.as_str()), object.pointer(moved.from.as_str())),
             PatchOperation::Remove(_) | PatchOperation::Test(_) => (None, None),
         };
-        let (path, (bytes, depth)) = (operation.path().as_str(), value.map(measure).unwrap_or_default());
+        let path = operation.path().as_str();
+        let (bytes, depth) = value.map(measure).unwrap_or_default();
         // An insertion or removal shifts the rest of its list.
         let list = |path: &str| object.pointer(path.rsplit_once('/')?.0)?.as_array().map(Vec::len);
         budget.spend(bytes + from.into_iter().chain([path]).filter_map(list).sum::<usize>())?;

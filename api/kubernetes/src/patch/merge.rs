@@ -108,7 +108,8 @@ impl Merge {
             *old = items.iter().filter(|item| self.directive(item, "$patch").is_null()).cloned().collect();
             return Ok(());
         };
-        let (known, mut places) = (list.len(), HashMap::<String, VecDeque<usize>>::new());
+        let known = list.len();
+        let mut places = HashMap::<String, VecDeque<usize>>::new();
         for (at, identity) in self.identities(layout, keys, list)?.into_iter().enumerate() {
             places.entry(identity).or_default().push_back(at);
         }

@@ -8,7 +8,8 @@ use std::collections::HashSet;
 /// As a strategic merge patch: another item comes first only if it was before the next named one.
 pub fn of_patch(known: usize, all: usize, named: &[usize]) -> Vec<usize> {
     let is_named: HashSet<usize> = named.iter().copied().collect();
-    let (mut others, mut order) = ((0..all).filter(|at| !is_named.contains(at)).peekable(), Vec::new());
+    let mut others = (0..all).filter(|at| !is_named.contains(at)).peekable();
+    let mut order = Vec::new();
     for &next in named {
         order.extend(std::iter::from_fn(|| others.next_if(|other| *other < next && next < known)));
         order.push(next);
@@ -20,7 +21,8 @@ pub fn of_patch(known: usize, all: usize, named: &[usize]) -> Vec<usize> {
 /// As a server-side apply: other items come first up to the next named one that was in the list.
 pub fn of_apply(known: usize, all: usize, named: &[usize]) -> Vec<usize> {
     let is_named: HashSet<usize> = named.iter().copied().collect();
-    let (mut shared, mut order) = (named.iter().filter(|at| **at < known).peekable(), Vec::new());
+    let mut shared = named.iter().filter(|at| **at < known).peekable();
+    let mut order = Vec::new();
     let mut before = (0..known).peekable();
     for &next in named {
         let anchor = shared.peek().map(|at| **at);

@@ -269,8 +269,10 @@ fn a_dropped_probe_takes_its_defaults_along() {
 
 #[test]
 fn an_item_that_an_update_has_added_outlasts_an_apply_that_shared_it() {
-    let [one, both] = [deployment("a", &["A"]), deployment("a", &["A", "B"])];
-    let (first, mut edited) = (apply(None, &one, "one", false).unwrap(), both.clone());
+    let one = deployment("a", &["A"]);
+    let both = deployment("a", &["A", "B"]);
+    let first = apply(None, &one, "one", false).unwrap();
+    let mut edited = both.clone();
     track(&first, &mut edited, "editor");
     let shared = apply(Some(&edited), &both, "one", false).unwrap();
     assert_eq!(apply(Some(&shared), &one, "one", false).unwrap()["spec"], both["spec"]);

@@ -37,7 +37,7 @@ impl Inputs<'_> {
     }
 
     fn add_earlier_templates(&self, workloads: &mut [Workload]) {
-        let mut workloads = BTreeMap::from_iter(workloads.iter_mut().map(|one| (one.service.clone(), one)));
+        let mut workloads: BTreeMap<_, _> = workloads.iter_mut().map(|one| (one.service.clone(), one)).collect();
         for (document, manifest) in &self.manifests {
             let Some((hash, service)) = manifest.template_hash().zip(self.world.service_of(document)) else { continue };
             let Some(workload) = workloads.get_mut(&service.spec.annotations.name) else { continue };
@@ -54,7 +54,8 @@ impl Inputs<'_> {
                 }
                 earlier.entry(task.spec_version).or_insert_with(|| {
                     let pod = Pod::of(&self.world.shape_of(&task));
-                    let ports = Vec::from_iter(pod.ports().filter(|port| !port.name.is_empty()).map(NamedPort::from));
+                    let ports: Vec<_> =
+                        pod.ports().filter(|port| !port.name.is_empty()).map(NamedPort::from).into_iter().collect();
                     // They are unknown once its revision is deleted.
                     let ports = if ports.is_empty() { workload.ports.clone() } else { ports };
                     let has_host_relay = task.spec.has_host_relay();
@@ -72,7 +73,8 @@ impl Inputs<'_> {
     }
 
     fn add_addresses(&self, services: &mut [KubeService]) {
-        let (state, written) = (&self.world.0, self.world.written_slices(self.namespace));
+        let state = &self.world.0;
+        let written = self.world.written_slices(self.namespace);
         if written.is_empty() {
             return;
         }
@@ -137,7 +139,7 @@ impl Inputs<'_> {
         let has_backends = |service: &&KubeService| {
             service.selector.is_empty() || workloads.iter().any(|one| share(service, one) == Share::Some)
         };
-        let wanted = BTreeSet::from_iter(services.iter().filter(has_backends).map(|service| service.name.as_str()));
+        let wanted: BTreeSet<_> = services.iter().filter(has_backends).map(|service| service.name.as_str()).collect();
         let documents =
             self.manifests.iter().filter(|(_, manifest)| manifest.is("Service")).map(|(document, _)| document);
         let needs_one = |document: &Document| match self.world.0.service_named(&holder_name(document)) {
@@ -186,7 +188,7 @@ fn leads_to_owners(service: &KubeService, frontend: &Frontend, workloads: &[Work
         .frontends
         .iter()
         .filter(|other| (&other.listener, other.protocol) == (&frontend.listener, frontend.protocol));
-    let owners = BTreeSet::from_iter(same.map(|one| &one.owner));
+    let owners: BTreeSet<_> = same.map(|one| &one.owner).into_iter().collect();
     // The gateway holds the requests for a list that is empty, until it has a backend.
     workloads.iter().any(|one| one.service == frontend.owner)
         && !service.publishes_unready
@@ -203,7 +205,7 @@ fn share(service: &KubeService, workload: &Workload) -> Share {
     let templates = || workload.earlier.values().chain([workload]);
     let labels = || templates().map(|template| &template.labels).chain(workload.relabelled.values());
     let ports = |template: &Workload| {
-        Vec::from_iter(service.ports.iter().map(|port| template.port(&port.target, port.protocol)))
+        service.ports.iter().map(|port| template.port(&port.target, port.protocol)).collect::<Vec<_>>()
     };
     let is_selected = |labels: &Labels| selector.matches(labels);
     if service.selector.is_empty() || !labels().any(is_selected) {

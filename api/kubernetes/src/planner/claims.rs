@@ -34,6 +34,7 @@ fn missing(inputs: &Inputs<'_>, mut claim: Value) -> Option<Draft> {
         return None;
     }
     claim["metadata"].as_object_mut()?.retain(|key, _| ["name", "namespace", "labels"].contains(&key.as_str()));
-    (claim["apiVersion"], claim["kind"]) = (kind.api_version().into(), kind.kind.into());
+    claim["apiVersion"] = kind.api_version().into();
+    claim["kind"] = kind.kind.into();
     Some(Draft::new(None, path, SecretData(claim.to_string().into())))
 }

@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The removals that are due, and when to look again.
 pub fn due(inputs: &Inputs<'_>, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
-    let (mut steps, mut later) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut later = Vec::new();
     for (document, manifest) in &inputs.manifests {
         match end(inputs, document, manifest, now) {
             Some(at) if at <= now => steps.push(Step::RemoveDocument(document.id, document.meta.version)),

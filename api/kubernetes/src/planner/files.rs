@@ -47,7 +47,9 @@ impl Files {
             let name = last.map_or_else(|| file.name.clone(), |last| format!("{}-{}", file.name, last + 1));
             let mut labels = file.labels.clone();
             labels.insert(CONTENT_LABEL.to_owned(), tag);
-            labels.extend(content.is_empty().then(|| (EMPTY_LABEL.to_owned(), "true".to_owned())));
+            if content.is_empty() {
+                labels.push((EMPTY_LABEL.to_owned(), "true".to_owned()));
+            }
             let annotations = Annotations { name, labels };
             let templating =
                 file.template_driver.as_ref().map(|name| Driver { name: name.clone(), ..Driver::default() });
@@ -85,13 +87,19 @@ impl Files {
         for container in &mut spec.task.containers {
             for secret in &mut container.secrets {
                 match self.0.get(&(FileKind::Secret, secret.name.clone())) {
-                    Some((name, id)) => (secret.name, secret.id) = (name.clone(), SecretId(*id)),
+                    Some((name, id)) => {
+                        secret.name = name.clone();
+                        secret.id = SecretId(*id);
+                    }
                     None => is_complete = false,
                 }
             }
             for config in &mut container.configs {
                 match self.0.get(&(FileKind::Config, config.name.clone())) {
-                    Some((name, id)) => (config.name, config.id) = (name.clone(), ConfigId(*id)),
+                    Some((name, id)) => {
+                        config.name = name.clone();
+                        config.id = ConfigId(*id);
+                    }
                     None => is_complete = false,
                 }
             }

@@ -24,13 +24,15 @@ pub(super) type Handovers = BTreeMap<(Protocol, u16), Handover>;
 
 impl Inputs<'_> {
     pub(super) fn handovers(&self) -> Handovers {
-        let (deleted, mut all) = (self.deleted_with_ports(), Handovers::new());
+        let deleted = self.deleted_with_ports();
+        let mut all = Handovers::new();
         if deleted.is_empty() {
             return all;
         }
         let keepers = self.keepers();
         for (document, manifest) in self.manifests.iter().filter(|(_, manifest)| manifest.is("Service")) {
-            let (to, asked) = (holder_name(document), ports::asked_by(&manifest.object));
+            let to = holder_name(document);
+            let asked = ports::asked_by(&manifest.object);
             let names = keepers.get(document.name()).into_iter().flatten().filter(|name| **name != to);
             for service in names.filter_map(|name| deleted.get(name.as_str())) {
                 let held = service.spec.ports().filter(|port| port.mode == PublishMode::Ingress);
@@ -76,7 +78,8 @@ impl Inputs<'_> {
 impl Plan {
     /// Joins the removals and the writes of holders into one step. They wait until the new frontends are stored.
     pub(super) fn hand_over(&mut self, handovers: &Handovers, has_frontends: bool) {
-        let (mut from, mut to) = (Vec::new(), Vec::new());
+        let mut from = Vec::new();
+        let mut to = Vec::new();
         for step in std::mem::take(&mut self.steps) {
             match step {
                 Step::RemoveService(id) if handovers.values().any(|one| one.from == id) => from.push(id),

@@ -50,7 +50,9 @@ pub struct Inputs<'a> {
 
 impl<'a> Inputs<'a> {
     pub fn of(world: &'a World, namespace: &'a str) -> Self {
-        let (mut manifests, mut revisions, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let mut manifests = Vec::new();
+        let mut revisions = Vec::new();
+        let mut others = Vec::new();
         let mut unreadable = None;
         for kind in KINDS.iter().filter(|kind| kind.namespaced && kind.is_planned()) {
             for document in world.documents(kind, Some(namespace)) {
@@ -81,7 +83,8 @@ impl<'a> Inputs<'a> {
                 .into_iter()
                 .filter_map(|path| world.0.document(&path)),
         );
-        let (generations, points) = (world.generations(namespace), world.0.points(namespace).unwrap_or_default());
+        let generations = world.generations(namespace);
+        let points = world.0.points(namespace).unwrap_or_default();
         let unreadable = unreadable.or_else(|| further.find_map(|document| document.check().err()));
         let services = world.0.services().into_iter().map(|service| {
             let origin = Origin::of(&service);
@@ -110,10 +113,10 @@ impl<'a> Inputs<'a> {
         let stored = self.manifests.iter().map(|(document, manifest)| (Some(&**document), manifest));
         let replaced = stored.clone().find(|(_, manifest)| is_replaced(manifest)).and_then(|(document, _)| document);
         let kept = stored.filter(|(_, manifest)| !is_replaced(manifest));
-        let all = Vec::from_iter(kept.chain(other.as_ref().map(|other| (replaced, other))));
+        let all: Vec<_> = kept.chain(other.as_ref().map(|other| (replaced, other))).collect();
         let shared = SHARED.into_iter().flat_map(|kind| self.world.documents(known(kind), None));
-        let shared = Vec::from_iter(shared.map(|document| meta::content(&document)));
-        let objects = Vec::from_iter(all.iter().map(|(_, manifest)| &manifest.object).chain(&shared));
+        let shared: Vec<_> = shared.map(|document| meta::content(&document)).into_iter().collect();
+        let objects: Vec<_> = all.iter().map(|(_, manifest)| &manifest.object).chain(&shared).collect();
         (objects::read_with(self.namespace, &objects, self.known(&all)), all.len().saturating_sub(1))
     }
 

@@ -10,7 +10,8 @@ use crate::view::image::is_pinned_from;
 impl Plan {
     /// What has finished keeps its service, or it would run again.
     pub(super) fn stop(&mut self, inputs: &Inputs<'_>) {
-        let (world, namespace) = (inputs.world, inputs.namespace);
+        let world = inputs.world;
+        let namespace = inputs.namespace;
         for (service, origin) in &inputs.services {
             if origin.document.is_some_and(|id| world.0.document_with(id).is_none_or(|own| !world.has_finished(&own))) {
                 self.steps.push(Step::RemoveService(service.id));

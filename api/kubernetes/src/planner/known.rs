@@ -20,7 +20,8 @@ impl Inputs<'_> {
         let services: BTreeMap<_, _> =
             self.services.iter().filter_map(|(service, origin)| Some((origin.document?, service))).collect();
         let orphans = self.services.iter().filter(|(_, origin)| origin.is_orphan);
-        let orphans = BTreeMap::from_iter(orphans.map(|(service, origin)| ((origin.kind, &origin.name), service)));
+        let orphans: BTreeMap<_, _> =
+            orphans.map(|(service, origin)| ((origin.kind, &origin.name), service)).into_iter().collect();
         let models = manifests.iter().filter_map(|(document, manifest)| {
             let own = document.and_then(|document| services.get(&document.id));
             let service = own.or_else(|| orphans.get(&(manifest.kind.kind, &manifest.name)))?;
@@ -34,7 +35,8 @@ impl Inputs<'_> {
         let pods = manifests.iter().filter(|(_, manifest)| manifest.is("Pod"));
         let uids = pods.filter_map(|(document, pod)| Some((pod.name.clone(), meta::uid((*document)?.id.0))));
         let has_ingress = manifests.iter().any(|(_, manifest)| manifest.is("Ingress"));
-        let (handovers, mut ports) = (self.handovers(), self.world.published_ports());
+        let handovers = self.handovers();
+        let mut ports = self.world.published_ports();
         ports.extend(handovers.iter().map(|(port, handover)| (*port, handover.to.clone())));
         ClusterContext {
             routes: if has_ingress { routes(self.world) } else { Vec::new() },
@@ -88,7 +90,7 @@ impl Inputs<'_> {
 fn routes(world: &World) -> Vec<(route::RouteAddress, String)> {
     let of = |service: &Service| {
         let name = &service.spec.annotations.name;
-        Vec::from_iter(service.routes().iter().map(|route| (route.clone().into(), name.clone())))
+        service.routes().iter().map(|route| (route.clone().into(), name.clone())).collect::<Vec<_>>()
     };
     world.0.services().iter().flat_map(|service| of(service)).collect()
 }

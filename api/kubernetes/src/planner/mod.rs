@@ -68,7 +68,8 @@ impl StackPlanner for Manifests {
     fn plan(&self, state: &Arc<dyn ClusterState>, namespace: &str, now: Timestamp) -> StackPlan {
         let world = World(Arc::clone(state));
         let inputs = Inputs::of(&world, namespace);
-        let (plan::Plan { mut steps, waiting }, (expired, recheck_at)) = (plan(&inputs), expiry::due(&inputs, now));
+        let plan::Plan { mut steps, waiting } = plan(&inputs);
+        let (expired, recheck_at) = expiry::due(&inputs, now);
         if inputs.unreadable.is_none() {
             steps.extend(expired);
         }
@@ -86,7 +87,8 @@ impl StackPlanner for Manifests {
     ) -> Vec<Action> {
         // After these, a concurrent write has won, and the next plan covers the remainder.
         let lasts = |f: &&Failure| !matches!(f.error, ControlError::NotFound { .. } | ControlError::NameConflict(_));
-        let (world, mut actions) = (World(Arc::clone(state)), Vec::new());
+        let world = World(Arc::clone(state));
+        let mut actions = Vec::new();
         for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload() || kind.kind == "Service") {
             for document in world.documents(kind, Some(namespace)) {
                 let Some(failure) = failures.iter().filter(lasts).find(|f| f.concerns(document.id)) else { continue };
@@ -168,7 +170,8 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     for record in world.0.documents(&Kind::Claim.prefix()) {
         add(record.namespace(), record.id.0, record.meta.version.0);
     }
-    let (services, owned) = (world.0.services(), owned_objects(world));
+    let services = world.0.services();
+    let owned = owned_objects(world);
     let is_planned = |service: &Arc<Service>| service.spec.annotations.labels.contains_key(DOCUMENT_LABEL);
     if planned.is_empty() && owned.is_empty() && !services.iter().any(is_planned) {
         return BTreeMap::new();
@@ -186,7 +189,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let classes = world.documents(crate::kinds::known("StorageClass"), None);
     let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
-    let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
+    let volumes: Vec<_> = volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)).collect();
     let shared = (world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
     let routes = (known::digest_of_routes(world), world.ingress_classes());
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {

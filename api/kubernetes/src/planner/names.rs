@@ -13,7 +13,8 @@ impl Inputs<'_> {
     /// The name in the stack of a workload whose plain name is taken. `document` is `None` for a workload that is not
     /// stored yet.
     pub fn name_with_kind(&self, document: Option<&Document>, workload: &Manifest) -> Option<String> {
-        let (kind, name) = (workload.kind, &workload.name);
+        let kind = workload.kind;
+        let name = &workload.name;
         let [own, with_kind] = service_names(kind.kind, self.namespace, name);
         let in_stack = || with_kind[self.namespace.len() + 1..].to_owned();
         if let Some(service) = document.and_then(|document| self.world.service_of(document)) {

@@ -66,7 +66,7 @@ impl Plan {
         }
         // Pods whose workload was deleted with `--cascade=orphan` keep their labels, and so their policies.
         let earlier = stored.as_ref().and_then(|stored| stored.read::<Namespace>().ok()).unwrap_or_default();
-        let planned = BTreeSet::from_iter(namespace.workloads.iter().map(|workload| workload.service.clone()));
+        let planned: BTreeSet<_> = namespace.workloads.iter().map(|workload| workload.service.clone()).collect();
         let is_left = |name: &String| !planned.contains(name) && inputs.world.0.service_named(name).is_some();
         // The ports of a deleted workload lead to their Service's backends until they are handed over.
         for (before, frontend) in earlier.frontends().filter(|(_, one)| matches!(one.listener, Listener::Port(_))) {

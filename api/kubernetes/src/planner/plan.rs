@@ -280,7 +280,8 @@ impl Plan {
 /// Updates the part of the order that [`Applied`] does not cover. A paused rollout gets no pace until its manifest
 /// changes, because a pace would resume it and replace pods.
 fn follow_order(present: &Service, wanted: &ServiceSpec) -> Option<Step> {
-    let (known, wanted_order) = (Order::of(&present.spec), wanted.order?);
+    let known = Order::of(&present.spec);
+    let wanted_order = wanted.order?;
     let is_paused = present
         .update_status
         .as_ref()

@@ -22,7 +22,7 @@ impl Plan {
     pub(super) fn problems(&mut self, inputs: &Inputs<'_>, read: &Read) -> BTreeSet<usize> {
         let problems = by_object(read.problems.iter());
         let awaited = awaited_by_object(read);
-        let mut at_fault = BTreeSet::from_iter(problems.keys().copied());
+        let mut at_fault: BTreeSet<_> = problems.keys().copied().into_iter().collect();
         for (position, (document, manifest)) in inputs.manifests.iter().enumerate() {
             let own = problems.get(&position);
             if manifest.is("HorizontalPodAutoscaler") {
@@ -32,7 +32,7 @@ impl Plan {
                 Some(messages) if is_held(inputs, document, manifest) => Some(messages),
                 Some(_) | None => None,
             };
-            let messages = Vec::from_iter(own.into_iter().chain(held).flatten().copied());
+            let messages: Vec<_> = own.into_iter().chain(held).flatten().copied().collect();
             if manifest.kind.is_workload() && !messages.is_empty() {
                 let generation = held.is_some().then(|| manifest.generation.unwrap_or(1));
                 self.steps.extend(record(inputs.world, manifest.kind.kind, document, &messages.join("; "), generation));

@@ -25,7 +25,8 @@ impl Plan {
             let message = lacking.map(|rule| format!("{} answers 503: {}", rule.address, rule.problem));
             self.problem(inputs, document, manifest, message.as_deref());
             let Some(routes) = wanted.get(&position).filter(|routes| !routes.rules.is_empty()) else { continue };
-            let (known, content) = (stored.remove(document.name()), routes.content());
+            let known = stored.remove(document.name());
+            let content = routes.content();
             // A damaged one is written again: it holds nothing that the Ingress lacks.
             let is_later = |known: &Document| known.check().is_err_and(|error| error.cause != Cause::Damaged);
             if known.is_none_or(|known| known.content != content && !is_later(known)) {
@@ -39,7 +40,8 @@ impl Plan {
     /// For a workload whose service keeps an earlier spec. A new guard or password must not wait for it.
     pub fn follow_routes(&mut self, inputs: &Inputs<'_>, workload: &Document, wanted: &ServiceSpec, files: &Files) {
         let Some(present) = inputs.world.0.service_named(&wanted.annotations.name) else { return };
-        let (mut routes, mut spec) = (wanted.route_labels(), present.spec.clone());
+        let mut routes = wanted.route_labels();
+        let mut spec = present.spec.clone();
         if spec.annotations.labels.get(DOCUMENT_LABEL) != Some(&workload.id.to_string())
             || !files.resolve_routes(&mut routes)
         {

@@ -28,7 +28,8 @@ impl Plan {
             return self.steps.push(Step::CreateNetwork(network));
         }
         let earlier = world.0.document(&Namespace::path(inputs.namespace)).and_then(|stored| stored.read().ok());
-        let (earlier, mut holders): (Namespace, _) = (earlier.unwrap_or_default(), world.address_holders());
+        let earlier: Namespace = earlier.unwrap_or_default();
+        let mut holders = world.address_holders();
         for AppliedService { mut service, needs_address } in applied.services {
             if namespace.services.iter().any(|stored| stored.name == service.name) {
                 continue;

@@ -67,7 +67,8 @@ fn a_preferred_anti_affinity_is_stored_with_the_namespace_and_not_in_the_spec() 
     use skep_proto::model::kube::namespace::Namespace;
 
     let planned = |preferences: Value| {
-        let (mut cluster, mut object) = (Cluster::default(), deployment("web", 1, "x:1", None));
+        let mut cluster = Cluster::default();
+        let mut object = deployment("web", 1, "x:1", None);
         object["spec"]["template"]["spec"]["affinity"] =
             json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferences}});
         cluster.put(object);
@@ -96,7 +97,8 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     for stack in ["shop", "other"] {
         let labels = [(skep_manifest::stack::STACK_LABEL.to_owned(), stack.to_owned())].into();
         let named = Annotations { name: stack.to_owned(), labels };
-        let (data, templating) = (SecretData("x".into()), None);
+        let data = SecretData("x".into());
+        let templating = None;
         cluster.apply(Step::CreateSecret(SecretSpec { annotations: named.clone(), data, driver: None, templating }));
         cluster.apply(Step::CreateConfig(ConfigSpec {
             annotations: named.clone(),
@@ -190,7 +192,8 @@ fn a_restarted_pod_keeps_its_name_and_says_how_its_containers_ended() {
 /// `kubectl rollout status` ends when as many pods are updated and ready as there are replicas.
 #[test]
 fn a_member_whose_replacement_is_prepared_is_one_pod_that_is_not_ready() {
-    let (mut cluster, mut set) = (Cluster::default(), workload("StatefulSet", "store"));
+    let mut cluster = Cluster::default();
+    let mut set = workload("StatefulSet", "store");
     cluster.put(set.clone());
     cluster.settle();
     cluster.core.agents_run = false;

@@ -25,11 +25,13 @@ pub fn check(
     kind: &Kind,
     (live, object): (Option<&Value>, &Value),
 ) -> Result<(), Refusal> {
-    let (name, namespace) = (text(&object["metadata"]["name"]), text(&object["metadata"]["namespace"]));
+    let name = text(&object["metadata"]["name"]);
+    let namespace = text(&object["metadata"]["namespace"]);
     let forbidden = |why: String| {
         Err(Refusal::forbidden(format!("{} {name:?} is forbidden: user {:?} {why}", kind.resource(), account.user())))
     };
-    let (before, after) = (live.map(reserved).unwrap_or_default(), reserved(object));
+    let before = live.map(reserved).unwrap_or_default();
+    let after = reserved(object);
     let everything = Access { verb: "*", group: "*", resource: "*", ..Access::default() };
     if let Some((_, key, _)) = after.difference(&before).next()
         && !account.may(world, &everything)
@@ -92,7 +94,8 @@ fn covers(held: &[Rule], granted: &[Rule]) -> bool {
 
 /// The reserved labels, annotations and parameters at all levels of an object, each with the path of its mapping.
 fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
-    let (mut found, mut left) = (BTreeSet::new(), vec![(String::new(), object)]);
+    let mut found = BTreeSet::new();
+    let mut left = vec![(String::new(), object)];
     while let Some((path, value)) = left.pop() {
         let is_of_keys = ["/labels", "/annotations", "/parameters"].iter().any(|end| path.ends_with(end));
         for (key, inner) in value.as_object().into_iter().flatten() {
@@ -120,6 +123,6 @@ mod tests {
     fn the_labels_of_traefik_for_docker_are_reserved_and_those_for_kubernetes_are_not() {
         let labels = json!({"app": "web", "traefik.enable": "true", "traefik.io/name": "a"});
         let object = json!({"spec": {"template": {"metadata": {"labels": labels}}}});
-        assert_eq!(Vec::from_iter(reserved(&object).into_iter().map(|(_, key, _)| key)), ["traefik.enable"]);
+        assert_eq!(reserved(&object).into_iter().map(|(_, key, _)| key).collect::<Vec<_>>(), ["traefik.enable"]);
     }
 }

@@ -132,7 +132,8 @@ impl Account {
         let would =
             |binding: &Value| rules_of(world, binding).is_some_and(|all| all.iter().any(|rule| rule.allows(access)));
         let advice = self.bindings(world, namespace).find(would).map(|binding| {
-            let (kind, name) = (text(&binding["kind"]), text(&binding["metadata"]["name"]));
+            let kind = text(&binding["kind"]);
+let name = text(&binding["metadata"]["name"]);
             format!(": an earlier release stored the {kind} {name}, which has no effect until it is annotated with {ENFORCED}=true")
         });
         Err(Refusal::forbidden(format!(
@@ -145,7 +146,8 @@ impl Account {
     fn bindings(&self, world: &World, namespace: &str) -> impl Iterator<Item = Value> {
         let local = (!namespace.is_empty()).then(|| world.documents(known("RoleBinding"), Some(namespace)));
         let all = world.documents(known("ClusterRoleBinding"), None).into_iter().chain(local.into_iter().flatten());
-        let (user, groups) = (self.user(), self.groups());
+        let user = self.user();
+        let groups = self.groups();
         all.map(|document| meta::content(&document)).filter(move |binding| {
             binding["subjects"].as_array().into_iter().flatten().any(|subject| {
                 let name = text(&subject["name"]);

@@ -56,7 +56,9 @@ pub fn check_pod_security(world: &World, namespace: &str, saved: &[Object<'_>]) 
 
 pub fn review(world: &World, namespace: &str, saved: &[Object<'_>]) -> Review {
     let today = Today::of(world, namespace);
-    let (mut kept, mut withheld, mut changed) = (today.guards.clone(), Vec::new(), today.guards.clone());
+    let mut kept = today.guards.clone();
+    let mut withheld = Vec::new();
+    let mut changed = today.guards.clone();
     for object in saved {
         let present = world.0.document(object.path);
         let is_same = present.as_ref().is_some_and(|present| restore::is_same(&meta::content(present), &object.value));

@@ -71,7 +71,8 @@ impl NamespaceObjects for Recovery {
 
     fn review(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<Review, ControlError> {
         self.check(state, saved)?;
-        let (world, objects) = (world(state), parse(saved)?);
+        let world = world(state);
+        let objects = parse(saved)?;
         let mut review = guards::review(&world, &saved.namespace, &objects);
         review.notes.extend(restore::notes(&world, saved, &objects, &review.kept));
         Ok(review)
@@ -139,7 +140,7 @@ fn check_active(world: &World, namespace: &str) -> Result<(), ControlError> {
 /// Paths as kubectl takes them, for a note: `secrets/db and deployments.apps/web`.
 fn listed<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
     let short = |path: &str| Some(format!("{}/{}", path.split_once('/')?.0, path.rsplit_once('/')?.1));
-    let names = Vec::from_iter(paths.filter_map(short));
+    let names: Vec<_> = paths.filter_map(short).collect();
     (!names.is_empty()).then(|| skep_proto::text::listed(&names, "and"))
 }
 

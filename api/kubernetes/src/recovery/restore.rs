@@ -19,8 +19,9 @@ use crate::view::{World, meta, revision};
 
 pub fn steps(world: &World, saved: &SavedObjects, objects: Vec<Object<'_>>, kept: &BTreeSet<String>) -> Vec<Step> {
     let later = later(world, saved, kept);
-    let written = BTreeSet::from_iter(objects.iter().map(|object| object.path).filter(|path| !kept.contains(*path)));
-    let (mut steps, mut uids) = (Vec::new(), BTreeMap::new());
+    let written: BTreeSet<_> = objects.iter().map(|object| object.path).filter(|path| !kept.contains(*path)).collect();
+    let mut steps = Vec::new();
+    let mut uids = BTreeMap::new();
     for Object { path, uid, mut value } in owners_first(objects) {
         let present = world.0.document(path);
         let id = present.as_ref().map_or_else(|| DocumentId::random(&mut rand::rng()), |present| present.id);
@@ -46,7 +47,7 @@ pub fn steps(world: &World, saved: &SavedObjects, objects: Vec<Object<'_>>, kept
         let draft = Draft { replaces, path: path.to_owned(), content: SecretData(value.to_string().into()) };
         steps.push(Step::Put(draft));
     }
-    let removed = BTreeSet::from_iter(later.iter().map(|document| meta::uid(document.id.0)));
+    let removed: BTreeSet<_> = later.iter().map(|document| meta::uid(document.id.0)).collect();
     let mut staying = world.contents(&saved.namespace);
     staying.retain(|one| !written.contains(&*one.path) && !removed.contains(&meta::uid(one.id.0)));
     steps.extend(staying.iter().filter_map(|document| release(document, &removed)));
@@ -86,7 +87,7 @@ pub fn is_same(present: &Value, saved: &Value) -> bool {
 /// The objects that came after the backup. A later claim stays, like the storage of a later service, and so does a
 /// Secret, which may have the only key to that data.
 fn later(world: &World, saved: &SavedObjects, kept: &BTreeSet<String>) -> Vec<Arc<Document>> {
-    let paths = BTreeSet::from_iter(saved.objects.iter().map(|object| &object.path));
+    let paths: BTreeSet<_> = saved.objects.iter().map(|object| &object.path).collect();
     let mut all = world.contents(&saved.namespace);
     all.retain(|document| {
         let object = meta::content(document);
@@ -108,7 +109,7 @@ fn owners_first(mut left: Vec<Object<'_>>) -> Vec<Object<'_>> {
     left.sort_by_key(|object| (!object.is("Namespace"), !object.is(crate::kinds::DEFINITION), !object.is_shared()));
     let mut ordered = Vec::new();
     while !left.is_empty() {
-        let waiting = BTreeSet::from_iter(left.iter().map(|object| object.uid));
+        let waiting: BTreeSet<_> = left.iter().map(|object| object.uid).collect();
         let is_due = |object: &mut Object<'_>| {
             items(&object.value["metadata"]["ownerReferences"]).all(|owner| !waiting.contains(text(&owner["uid"])))
         };

@@ -20,7 +20,8 @@ const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 type Objects = BTreeMap<String, (Arc<Document>, Value)>;
 
 pub fn objects(world: &World, namespace: &str) -> Result<Option<SavedObjects>, Unreadable> {
-    let (mut all, mut finished) = (Objects::new(), BTreeSet::new());
+    let mut all = Objects::new();
+    let mut finished = BTreeSet::new();
     for document in world.document(known("Namespace"), "", namespace).into_iter().chain(world.contents(namespace)) {
         let mut object = document.object()?;
         if is_transient(&document, &object) || Metadata::read(&object).is_terminating() {
@@ -53,7 +54,8 @@ pub fn objects(world: &World, namespace: &str) -> Result<Option<SavedObjects>, U
 
 /// A claim that is created again would otherwise get a new, empty volume.
 fn name_volume(world: &World, claim: &Document, object: &mut Value) -> Result<(), Unreadable> {
-    let (namespace, name) = (claim.namespace(), claim.name());
+    let namespace = claim.namespace();
+    let name = claim.name();
     let named = object["spec"]["volumeName"].as_str();
     if object["spec"].is_object() && named.is_none_or(|own| claim_generation(namespace, namespace, name, own).is_some())
     {
@@ -73,13 +75,17 @@ fn add_shared(world: &World, namespace: &str, all: &mut Objects) {
     }
     all.extend(shared.extract_if(.., |_, (document, object)| names_namespace(document, object, namespace)));
     loop {
-        let paths = BTreeSet::from_iter(all.values().flat_map(|(document, object)| references(document, object)));
+        let paths: BTreeSet<_> = all.values().flat_map(|(document, object)| references(document, object)).collect();
         // An operator cannot start without the kinds that its roles are about.
         let rules = all.values().flat_map(|(_, object)| items(&object["rules"]));
-        let groups = BTreeSet::from_iter(rules.flat_map(|rule| items(&rule["apiGroups"])).map(text));
-        let needed = Vec::from_iter(shared.extract_if(.., |path, (document, object)| {
-            paths.contains(path) || (kind_of(document) == DEFINITION && groups.contains(text(&object["spec"]["group"])))
-        }));
+        let groups: BTreeSet<_> = rules.flat_map(|rule| items(&rule["apiGroups"])).map(text).collect();
+        let needed: Vec<_> = shared
+            .extract_if(.., |path, (document, object)| {
+                paths.contains(path)
+                    || (kind_of(document) == DEFINITION && groups.contains(text(&object["spec"]["group"])))
+            })
+            .into_iter()
+            .collect();
         if needed.is_empty() {
             return;
         }
@@ -100,7 +106,8 @@ fn names_namespace(document: &Document, object: &Value, namespace: &str) -> bool
 
 /// The paths of the objects outside of namespaces that an object refers to.
 fn references(document: &Document, object: &Value) -> Vec<String> {
-    let (spec, role) = (&object["spec"], &object["roleRef"]);
+    let spec = &object["spec"];
+    let role = &object["roleRef"];
     let named = match kind_of(document) {
         "" => vec![(DEFINITION, document.resource())],
         "PersistentVolumeClaim" => {

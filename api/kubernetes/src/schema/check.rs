@@ -57,9 +57,9 @@ impl Walk {
                 }
                 None if is_typed && ["apiVersion", "kind"].contains(&key.as_str()) => true,
                 None => {
-                    self.findings
-                        .unknown
-                        .extend((self.findings.unknown.len() < MAX_FINDINGS).then(|| path.to_string()));
+                    if self.findings.unknown.len() < MAX_FINDINGS {
+                        self.findings.unknown.push(path.to_string());
+                    }
                     false
                 }
             }

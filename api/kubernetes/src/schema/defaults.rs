@@ -34,7 +34,7 @@ fn add(shape: &Shape, value: &mut Value, is_docker: bool) {
     match (shape, value) {
         (Shape::List(inner), Value::Array(items)) => items.iter_mut().for_each(|item| add(inner, item, is_docker)),
         (Shape::Message(name), Value::Object(object)) => {
-            let open = Vec::from_iter(OF_DOCKER.into_iter().filter(|key| is_docker && !object.contains_key(*key)));
+            let open: Vec<_> = OF_DOCKER.into_iter().filter(|key| is_docker && !object.contains_key(*key)).collect();
             // Those that depend on other fields come first: some look at what the client left out.
             let dependent = dependent(name, object);
             [&dependent].into_iter().chain(CONSTANT.get(name)).for_each(|defaults| fill(object, defaults));

@@ -23,7 +23,11 @@ pub fn index(custom: &[Kind]) -> Value {
             // kubectl keeps a document as long as its hash is the same.
             let definitions =
                 of_version(custom, group, version).into_iter().filter_map(|kind| Some(kind.custom()?.definition()));
-            let sources = Vec::from_iter(definitions.map(|one| format!("{}.{}", one.id, one.generation))).concat();
+            let sources = definitions
+                .map(|one| format!("{}.{}", one.id, one.generation))
+                .into_iter()
+                .collect::<Vec<_>>()
+                .concat();
             let hash = hex::encode(&Sha256::digest(sources + env!("CARGO_PKG_VERSION"))[..8]);
             let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
             let url = format!("/openapi/v3/{path}?hash={hash}");
@@ -39,9 +43,11 @@ fn of_version<'a>(custom: &'a [Kind], group: &str, version: &str) -> Vec<&'a Kin
 /// The document of a group and version.
 pub fn document(world: &World, custom: &[Kind], group: &str, version: &str) -> Option<Value> {
     let kinds = Some(of_version(custom, group, version)).filter(|kinds| !kinds.is_empty())?;
-    let (mut schemas, mut paths) = (Map::new(), Map::new());
+    let mut schemas = Map::new();
+    let mut paths = Map::new();
     for kind in kinds {
-        let (gvk, name) = (identity(kind), name_of(kind));
+        let gvk = identity(kind);
+        let name = name_of(kind);
         add(if kind.custom().is_some() { METADATA } else { kind.schema() }, &mut schemas);
         let schema = schemas.entry(&name).or_insert_with(|| written(world, kind));
         complete_resource(kind, schema);
@@ -73,7 +79,7 @@ fn path_of(kind: &Kind) -> String {
 /// That of a custom kind begins with its group in reverse.
 fn name_of(kind: &Kind) -> String {
     match kind.custom() {
-        Some(_) => Vec::from_iter(kind.group().rsplit('.').chain([kind.version(), kind.name()])).join("."),
+        Some(_) => kind.group().rsplit('.').chain([kind.version(), kind.name()]).collect::<Vec<_>>().join("."),
         None => public_name(kind.schema()),
     }
 }
@@ -175,7 +181,8 @@ mod tests {
     fn a_document_has_every_schema_that_it_refers_to() {
         for kind in KINDS {
             let document = document(&Cluster::default().world(), &[], kind.group(), kind.version()).unwrap();
-            let (text, schemas) = (document.to_string(), &document["components"]["schemas"]);
+            let text = document.to_string();
+            let schemas = &document["components"]["schemas"];
             for name in text.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next()) {
                 assert!(schemas[name].is_object(), "{name}");
             }

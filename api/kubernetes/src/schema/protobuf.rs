@@ -29,7 +29,8 @@ pub fn decode(body: &[u8]) -> Result<Value, String> {
         Some((_, Wire::Bytes(bytes))) => *bytes,
         _ => &[],
     };
-    let (version, kind) = (text(bytes(1), 1), text(bytes(1), 2));
+    let version = text(bytes(1), 1);
+    let kind = text(bytes(1), 2);
     // Every group has the same one.
     let name = if kind == "DeleteOptions" { "meta.DeleteOptions".to_owned() } else { format!("{version}.{kind}") };
     let mut left = MAX_VALUES;

@@ -35,7 +35,8 @@ impl Container {
             return Err(Refusal::bad("you must specify at least 1 command for the container"));
         }
         let ProcessOptions { is_tty: tty, streams } = options;
-        let (command, [attach_stdin, attach_stdout, attach_stderr]) = (command.to_vec(), streams);
+        let command = command.to_vec();
+        let [attach_stdin, attach_stdout, attach_stderr] = streams;
         let config = ExecConfig { command, tty, attach_stdin, attach_stdout, attach_stderr, ..ExecConfig::default() };
         let (id, attached) = self.remote.exec(self.node, self.id, config).await?;
         Ok(Process { container: self, terminal: Terminal::Exec(id), streams, attached })

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn the_previous_log_is_that_of_the_last_state() {
-        let (started_at, finished_at) = (Timestamp(10_000), Timestamp(30_000));
+        let started_at = Timestamp(10_000);
+        let finished_at = Timestamp(30_000);
         let last_run = Some(ContainerRun { exit_code: 3, is_out_of_memory: false, started_at, finished_at });
         let running = PodContainerState::Running { started_at: Timestamp(40_000) };
         let spans = |state, restarts, last_run| {

@@ -62,7 +62,8 @@ pub async fn answer(
 /// The container that the request means, its node, and the part of its log.
 async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(Container, Span), Refusal> {
     let world = World(backend.control()?.current_state().await?);
-    let (namespace, name) = (target.namespace(), target.name());
+    let namespace = target.namespace();
+    let name = target.name();
     let wanted = query.text("container");
     let guest = world.pod_task(namespace, &guest::pod_name(name, &wanted));
     let guest = guest.filter(|pod| EphemeralContainer::of(&pod.task.service_labels).is_some());

@@ -116,7 +116,9 @@ async fn read(
         match (head[0] & 0x80 != 0, head[3]) {
             (false, _) => {
                 let id = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
-                if let Some(input) = inputs.get(&id).filter(|_| !data.is_empty()) {
+                if let Some(input) = inputs.get(&id)
+                    && !data.is_empty()
+                {
                     // Fails when nobody reads the stream any more.
                     let _ = input.send(data).await;
                 }
@@ -167,7 +169,8 @@ pub async fn run(mut streams: mpsc::Receiver<Stream>, process: Process) {
         feeds.spawn(async move {
             while let Some(data) = data.recv().await {
                 let input = if channel == STDIN { Some(Input::Data(data)) } else { Input::resize(&data) };
-                if let Some(input) = input.filter(|_| channel == STDIN || channel == RESIZE)
+                if let Some(input) = input
+                    && (channel == STDIN || channel == RESIZE)
                     && sender.send(input).await.is_err()
                 {
                     return;

@@ -16,7 +16,7 @@ pub const AUTOSCALER: [Column; 6] = [
 pub fn ingress(object: &Value, age: Value) -> Vec<Value> {
     let spec = &object["spec"];
     let joined = |list: &Value, key: &str| {
-        Vec::from_iter(list.as_array().into_iter().flatten().filter_map(|one| one[key].as_str())).join(",")
+        list.as_array().into_iter().flatten().filter_map(|one| one[key].as_str()).collect::<Vec<_>>().join(",")
     };
     let hosts = joined(&spec["rules"], "host");
     vec![
@@ -30,14 +30,16 @@ pub fn ingress(object: &Value, age: Value) -> Vec<Value> {
 
 /// Without the present values, which only the leader has.
 pub fn autoscaler(object: &Value, age: Value) -> Vec<Value> {
-    let (spec, workload) = (&object["spec"], &object["spec"]["scaleTargetRef"]);
+    let spec = &object["spec"];
+    let workload = &object["spec"]["scaleTargetRef"];
     let describe = |metric: &Value| {
         let source = metric.get("resource").unwrap_or(&metric["pods"]);
-        let (name, target) = (source.get("name").unwrap_or(&source["metric"]["name"]), &source["target"]);
+        let name = source.get("name").unwrap_or(&source["metric"]["name"]);
+        let target = &source["target"];
         let share = target["averageUtilization"].as_u64().map(|percent| format!("{percent}%"));
         format!("{}: {}", text(name), share.unwrap_or_else(|| text(&target["averageValue"])))
     };
-    let targets = Vec::from_iter(spec["metrics"].as_array().into_iter().flatten().map(describe)).join(", ");
+    let targets = spec["metrics"].as_array().into_iter().flatten().map(describe).collect::<Vec<_>>().join(", ");
     vec![
         json!(format!("{}/{}", text(&workload["kind"]), text(&workload["name"]))),
         json!(if targets.is_empty() { "cpu: 80%" } else { &targets }),

@@ -19,7 +19,8 @@ fn selector(spec: &Value) -> Value {
 }
 
 pub fn controller(kind: &str, object: &Value, age: Value) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let template = &spec["template"]["spec"];
     match kind {
         "Deployment" => {
@@ -57,7 +58,8 @@ pub fn controller(kind: &str, object: &Value, age: Value) -> Vec<Value> {
 }
 
 pub fn job(kind: &str, object: &Value, now: Timestamp, age: Value) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     if kind == "CronJob" {
         let zone = spec["timeZone"].as_str().unwrap_or("<none>");
         let active = status["active"].as_array().map_or(0, Vec::len);
@@ -149,7 +151,8 @@ mod tests {
         for (spec, expected) in
             [(json!({}), "0/1"), (json!({"parallelism": 3}), "0/1 of 3"), (json!({"completions": 2}), "0/2")]
         {
-            let (kind, include) = (crate::kinds::known("Job"), crate::table::Include::Nothing);
+            let kind = crate::kinds::known("Job");
+            let include = crate::table::Include::Nothing;
             assert_eq!(crate::table::row(kind, &json!({"spec": spec}), include, Timestamp(0))["cells"][2], expected);
         }
     }

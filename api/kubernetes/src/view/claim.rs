@@ -73,7 +73,8 @@ impl World {
     /// The volume is made by the node that uses it first, so there is always one, unless it is unknown which.
     pub(super) fn bound(&self, mut claim: Value) -> Value {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
+        let namespace = text(&claim["metadata"]["namespace"]);
+        let name = text(&claim["metadata"]["name"]);
         if claim["spec"]["volumeName"]
             .as_str()
             .is_none_or(|volume| claim_generation(&namespace, &namespace, &name, volume).is_some())

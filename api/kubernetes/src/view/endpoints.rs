@@ -43,7 +43,7 @@ enum TargetPort {
 impl World {
     pub fn endpoints(&self, namespace: Option<&str>) -> Vec<Value> {
         let show = |(service, slices): (Value, Vec<Slice>)| {
-            let subsets = Vec::from_iter(slices.into_iter().filter_map(Subset::of));
+            let subsets: Vec<_> = slices.into_iter().filter_map(Subset::of).collect();
             json!({"metadata": self.metadata(&service, &key(&service).1), "subsets": subsets})
         };
         self.computed_slices(namespace).into_iter().map(show).collect()
@@ -73,7 +73,8 @@ impl World {
 
     /// The backends of one Service.
     pub fn slices_of(&self, service: &Value) -> Vec<Slice> {
-        let ((namespace, name), spec) = (key(service), ServiceSpec::of(service));
+        let (namespace, name) = key(service);
+        let spec = ServiceSpec::of(service);
         match spec.selects_pods() {
             true => spec.slices(&name, self.typed_pods(Some(&namespace)).iter()),
             false => self.written_slices(&namespace).remove(&name).unwrap_or_default(),
@@ -99,7 +100,7 @@ impl World {
 
     fn computed_slices(&self, namespace: Option<&str>) -> Vec<(Value, Vec<Slice>)> {
         let services = self.services(namespace).into_iter().map(|service| (ServiceSpec::of(&service), service));
-        let services = Vec::from_iter(services.filter(|(spec, _)| spec.selects_pods()));
+        let services: Vec<_> = services.filter(|(spec, _)| spec.selects_pods()).into_iter().collect();
         let pods = if services.is_empty() { Vec::new() } else { self.typed_pods(namespace) };
         let of_pods = services.into_iter().map(|(spec, service)| {
             let (namespace, name) = key(&service);
@@ -136,9 +137,10 @@ impl ServiceSpec {
     }
 
     fn slices<'a>(&self, name: &str, pods: impl Iterator<Item = &'a Pod>) -> Vec<Slice> {
-        let (selector, mut by_ports) = (Selector::of_labels(self.selector.clone()), BTreeMap::<_, Vec<_>>::new());
+        let selector = Selector::of_labels(self.selector.clone());
+        let mut by_ports = BTreeMap::<_, Vec<_>>::new();
         for pod in pods.filter(|pod| !pod.has_ended() && selector.matches(&pod.metadata.labels)) {
-            let ports = Vec::from_iter(self.ports.iter().filter_map(|port| port.in_pod(pod)));
+            let ports: Vec<_> = self.ports.iter().filter_map(|port| port.in_pod(pod)).collect();
             let (Some(address), true) = (&pod.status.pod_ip, ports.is_empty() == self.ports.is_empty()) else {
                 continue;
             };

@@ -120,7 +120,8 @@ impl World {
             let service = self.service_of(&document);
             let ServiceMode::Replicated { replicas } = service?.spec.mode else { return None };
             let mut revisions = self.revisions(kind, document.namespace(), document.name());
-            let (newest, before) = (revisions.pop()?.0, revisions.pop());
+            let newest = revisions.pop()?.0;
+            let before = revisions.pop();
             let object = json!({"kind": kind.kind, "apiVersion": kind.api_version(), "name": document.name(),
                 "namespace": document.namespace(), "uid": uid(document.id.0)});
             let event = |text: String, id: u128| {

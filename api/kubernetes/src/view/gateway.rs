@@ -51,7 +51,8 @@ impl World {
 
     /// See `ClusterContext::ingress_classes`. One that is not marked as enforced takes no site from the gateway.
     pub fn ingress_classes(&self) -> BTreeMap<String, bool> {
-        let (mut documents, mut all) = (self.documents(kinds::known("IngressClass"), None), BTreeMap::new());
+        let mut documents = self.documents(kinds::known("IngressClass"), None);
+        let mut all = BTreeMap::new();
         documents.sort_by_key(|document| document.meta.created_at);
         for class in documents.iter().map(|document| meta::content(document)).filter(crate::rbac::is_enforced) {
             all.extend(names_of_class(&class).map(|name| (name.to_owned(), class["spec"]["controller"] == CONTROLLER)));
@@ -71,7 +72,7 @@ impl World {
         let nodes = self.0.nodes();
         let up =
             nodes.iter().filter(|node| node.state == NodeState::Ready && node.description.gateway_error.is_empty());
-        let addresses = std::collections::BTreeSet::from_iter(up.filter_map(|node| node.address));
+        let addresses: std::collections::BTreeSet<_> = up.filter_map(|node| node.address).collect();
         json!({"loadBalancer": {"ingress": Vec::from_iter(addresses.iter().take(MAX_ADDRESSES).map(|ip| json!({"ip": ip})))}})
     }
 

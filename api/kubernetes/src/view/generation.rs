@@ -29,15 +29,19 @@ impl World {
         let mut later = BTreeMap::new();
         for document in records.into_iter().chain(self.documents(known("PersistentVolumeClaim"), Some(namespace))) {
             let generation = self.generation(namespace, document.name())?;
-            later.extend((generation > 1).then(|| (document.name().to_owned(), generation)));
+            if generation > 1 {
+                later.push((document.name().to_owned(), generation));
+            }
         }
         Ok(later)
     }
 
     /// The record to store, if the present one is about another claim. One that cannot be read stays.
     pub fn missing_record(&self, claim: &Document, object: &Value) -> Option<Draft> {
-        let (namespace, name) = (claim.namespace(), claim.name());
-        let (path, record) = (Kind::Claim.path(namespace, name), self.claim_record(namespace, name).ok()?);
+        let namespace = claim.namespace();
+        let name = claim.name();
+        let path = Kind::Claim.path(namespace, name);
+        let record = self.claim_record(namespace, name).ok()?;
         let generation = chosen(claim, object).or_else(|| self.generation(namespace, name).ok())?;
         let volume = claim_volume(namespace, namespace, name, generation);
         let wanted = ClaimRecord { claim: claim.id.to_string(), highest: record.highest.max(generation), volume };

@@ -26,7 +26,8 @@ pub fn of(object: &Value) -> Option<EphemeralContainer> {
 impl World {
     /// Adds the ephemeral containers to the pod of a task.
     pub(super) fn add_guests(&self, task: &Task, namespace: &str, name: &str, pod: &mut Value) {
-        let (mut containers, mut statuses) = (Vec::new(), Vec::new());
+        let mut containers = Vec::new();
+        let mut statuses = Vec::new();
         let mut version = Version(meta::version_of(pod));
         for document in self.0.documents(&Document::path("pods", namespace, &pod_name(name, ""))) {
             let object = meta::stored(&document);

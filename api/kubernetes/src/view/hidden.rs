@@ -39,7 +39,9 @@ pub fn hide(kind: &Kind, object: &mut Value) {
             object.get_mut(key).into_iter().for_each(|text| *text = json!(HIDDEN));
         }
     }
-    if let Some(data) = object.get_mut("data").filter(|_| kind.kind == "ControllerRevision") {
+    if let Some(data) = object.get_mut("data")
+        && kind.kind == "ControllerRevision"
+    {
         let mut template = revision::template(&json!({"data": data}));
         hide_template(&mut template);
         template["$patch"] = json!("replace");
@@ -74,7 +76,8 @@ fn reduce(name: &str, object: &mut Value) -> bool {
     // Labels of a service that kubectl has not created appear as either.
     for (_, texts) in map.iter_mut().filter(|(key, _)| ["annotations", "labels"].contains(&key.as_str())) {
         for (_, text) in texts.as_object_mut().into_iter().flatten().filter(|(key, _)| is_confidential(key)) {
-            (*text, hides) = (json!(HIDDEN), true);
+            *text = json!(HIDDEN);
+            hides = true;
         }
     }
     map.retain(|key, value| match message.names.get(key.as_str()) {

@@ -185,7 +185,9 @@ pub fn finished(kind: &Kind, mut object: Value) -> Value {
     event::convert(kind, &mut object);
     object["apiVersion"] = json!(kind.api_version());
     object["kind"] = json!(kind.name());
-    if let Some(metadata) = object["metadata"].as_object_mut().filter(|_| !kind.shows_generation()) {
+    if let Some(metadata) = object["metadata"].as_object_mut()
+        && !kind.shows_generation()
+    {
         metadata.remove("generation");
     }
     // Programs that compare an object with their files would remove the mark again and again.

@@ -48,7 +48,8 @@ pub fn is_own_label(key: &str) -> bool {
 fn show(node: &Node) -> Value {
     let description = &node.description;
     let all = json!(placement::labels(node));
-    let (is_ready, at) = (node.state == NodeState::Ready, time(node.meta.updated_at));
+    let is_ready = node.state == NodeState::Ready;
+    let at = time(node.meta.updated_at);
     let (reason, message) = if is_ready {
         ("KubeletReady", "the daemon has a session with the managers".to_owned())
     } else {
@@ -67,9 +68,10 @@ fn show(node: &Node) -> Value {
     let addresses = address.map(|address| json!({"type": "InternalIP", "address": address.to_string()}));
     let addresses = addresses.into_iter().chain([json!({"type": "Hostname", "address": name(node)})]);
     let mut spec = json!({});
-    let mut taints = Vec::from_iter(
-        placement::taints(node).map(|taint| json!({"key": taint.key, "value": taint.value, "effect": taint.effect})),
-    );
+    let mut taints: Vec<_> = placement::taints(node)
+        .map(|taint| json!({"key": taint.key, "value": taint.value, "effect": taint.effect}))
+        .into_iter()
+        .collect();
     if node.spec.availability != Availability::Active {
         spec["unschedulable"] = json!(true);
         taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));

@@ -120,7 +120,8 @@ impl World {
             for task in tasks.iter().filter(|task| place.is_shown(task)) {
                 let origin = Origin::of_task(task);
                 if namespace.is_none_or(|namespace| namespace == origin.namespace) && !self.is_deleted(&origin) {
-                    let (name, this) = (origin.pod_name(task), (task.meta.created_at, task.id));
+                    let name = origin.pod_name(task);
+                    let this = (task.meta.created_at, task.id);
                     let newest = named.entry((origin.namespace, name)).or_insert(this);
                     *newest = this.max(*newest);
                 }
@@ -251,7 +252,7 @@ impl World {
         let of_kind = |(kind, name): (&str, &str)| {
             service_names(kind, namespace, name).into_iter().chain([name.to_owned()]).collect::<Vec<_>>()
         };
-        let services = Vec::from_iter([("StatefulSet", owner), ("Pod", name)].into_iter().flat_map(of_kind));
+        let services: Vec<_> = [("StatefulSet", owner), ("Pod", name)].into_iter().flat_map(of_kind).collect();
         let mut named: Vec<_> = services.iter().filter_map(|name| self.0.service_named(name)).collect();
         if named.is_empty() {
             named = self.0.services_being_removed();

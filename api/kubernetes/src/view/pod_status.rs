@@ -32,7 +32,8 @@ pub struct Context {
 }
 
 pub fn of(task: &Task, context: &Context) -> Value {
-    let (state, at) = (task.status.state, time(task.status.at));
+    let state = task.status.state;
+    let at = time(task.status.at);
     let restarts = task.restart.map_or(0, |restart| restart.count);
     let created = time(created_at(task));
     let is_ended = state.is_terminal();
@@ -70,10 +71,10 @@ pub fn of(task: &Task, context: &Context) -> Value {
         condition("ContainersReady", is_ready),
         condition("PodScheduled", bound_node(task).is_some()),
     ];
-    let incomplete = Vec::from_iter(task.spec.containers.iter().enumerate().filter_map(|(index, spec)| {
+    let incomplete: Vec<_> = task.spec.containers.iter().enumerate().filter_map(|(index, spec)| {
 let has_succeeded = matches!(reported(task, index).and_then(|own| own.state), Some(PodContainerState::Ended { run }) if run.exit_code == 0);
 (!is_main(spec) && !has_succeeded).then_some(spec.name.as_str())
-}));
+}).collect();
     if conditions[0]["status"] == "False" && !incomplete.is_empty() {
         conditions[0]["reason"] = json!("ContainersNotInitialized");
         conditions[0]["message"] = json!(format!("containers with incomplete status: [{}]", incomplete.join(" ")));
@@ -87,7 +88,7 @@ let has_succeeded = matches!(reported(task, index).and_then(|own| own.state), So
             json!(task.status.reason.as_ref().map_or_else(|| task.status.message.clone(), explain));
     }
     let addresses = match task.spec.networks.iter().any(|network| network.target == "host") {
-        true => Vec::from_iter(context.host.clone()),
+        true => context.host.clone().into_iter().collect::<Vec<_>>(),
         false => task.attachments.iter().take(1).flat_map(|a| &a.addresses).map(|a| a.addr().to_string()).collect(),
     };
     let mut status = json!({"phase": phase, "conditions": conditions, "startTime": created});
@@ -152,7 +153,8 @@ impl Containers<'_> {
     fn status(&self, index: usize, spec: &ContainerSpec, is_main: bool) -> Value {
         let task = self.task;
         let name = if spec.name.is_empty() { meta::dns_label(&own_name(task)) } else { spec.name.clone() };
-        let (id, (image, image_id)) = (ContainerId::of_task(task.id, index), name_and_id(&spec.image));
+        let id = ContainerId::of_task(task.id, index);
+        let (image, image_id) = name_and_id(&spec.image);
         let reported = reported(task, index);
         // After the end of a task, the report of a container that was stopped with it may be older.
         let is_final = |own: &&PodContainerStatus| {
@@ -202,7 +204,8 @@ impl Containers<'_> {
     /// From the state of the whole task, while the node reports none of this container.
     fn shared_state(&self, index: usize, is_main: bool) -> Value {
         let Self { task, step, is_initialized, restarts, .. } = *self;
-        let (state, at) = (task.status.state, time(task.status.at));
+        let state = task.status.state;
+        let at = time(task.status.at);
         let is_uncreated = state == TaskState::Rejected || (state == TaskState::Preparing && restarts == 0);
         match &task.status.reason {
             _ if is_main && step == Some(TaskPhase::BackingOff) => self.waiting("CrashLoopBackOff"),

@@ -59,8 +59,8 @@ impl World {
     pub fn choose_node_ports(&self, holders: &Holders, path: &str, service: &mut Value) -> bool {
         let lacks =
             |port: &Value| of_port(port).is_none_or(|own| holders.get(&own).is_some_and(|holder| holder != path));
-        let mut taken =
-            BTreeSet::from_iter(holders.keys().copied().chain(of_service(service)).map(|(_, number)| number));
+        let mut taken: BTreeSet<_> =
+            holders.keys().copied().chain(of_service(service)).map(|(_, number)| number).collect();
         let is_wanted = service["spec"]["type"] == "NodePort";
         let ports = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
         let Some(ports) = ports.filter(|ports| is_wanted && ports.iter().any(lacks)) else { return true };

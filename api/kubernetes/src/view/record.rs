@@ -57,7 +57,8 @@ impl Record {
     /// The pod after the end of its task; `None` unless it has finalizers.
     pub fn ended_pod(&self) -> Option<Value> {
         let mut pod = Some(&self.pod).filter(|pod| !Metadata::read(pod).finalizers.is_empty())?.clone();
-        let (metadata, stored) = (&mut pod["metadata"], self.document.meta);
+        let metadata = &mut pod["metadata"];
+        let stored = self.document.meta;
         metadata["uid"] = json!(self.uid);
         metadata["resourceVersion"] = json!(stored.version.0.to_string());
         metadata["creationTimestamp"] = json!(time(stored.created_at));
@@ -71,7 +72,7 @@ impl Record {
 /// `stored` this part of it.
 pub fn status_of_clients(asked: &Value, shown: &Value, stored: &Value) -> Value {
     let is_foreign = |condition: &&Value| !OWN_CONDITIONS.iter().any(|own| condition["type"] == *own);
-    let conditions = Vec::from_iter(asked["conditions"].as_array().into_iter().flatten().filter(is_foreign));
+    let conditions: Vec<_> = asked["conditions"].as_array().into_iter().flatten().filter(is_foreign).collect();
     let text = |key: &str| if asked[key] == shown[key] { &stored[key] } else { &asked[key] };
     let status = super::revision::without_empty(
         &json!({"conditions": conditions, "message": text("message"), "reason": text("reason")}),

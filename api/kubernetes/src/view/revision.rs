@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_template_has_one_name() {
-        let (one, other) = (json!({"a": 1, "b": 2}), json!({"b": 2, "a": 1, "c": {"d": null}}));
+        let one = json!({"a": 1, "b": 2});
+        let other = json!({"b": 2, "a": 1, "c": {"d": null}});
         assert_eq!(hash(&one), hash(&other));
         assert_ne!(hash(&one), hash(&json!({"a": 1})));
     }

@@ -80,9 +80,9 @@ impl World {
                     }
                     && (kind != "LoadBalancer" || published.published.map(u64::from) != port["port"].as_u64())
             });
-            if let Some(number) = published
-                .and_then(|port| port.published)
-                .filter(|_| kind == "NodePort" && port["nodePort"].as_u64().is_none_or(|asked| asked == 0))
+            if let Some(number) = published.and_then(|port| port.published)
+                && kind == "NodePort"
+                && port["nodePort"].as_u64().is_none_or(|asked| asked == 0)
             {
                 port["nodePort"] = json!(number);
             }

@@ -38,7 +38,8 @@ impl Counts {
     pub fn of(service: &Service, tasks: &[Task], version: u64) -> Self {
         let mut counts = Self { changed_at: service.meta.created_at, ..Self::default() };
         for task in tasks {
-            let (state, is_updated) = (task.status.state, task.spec_version == version);
+            let state = task.status.state;
+            let is_updated = task.spec_version == version;
             if is_updated {
                 let created = task.meta.created_at;
                 counts.began_at = Some(counts.began_at.map_or(created, |began| began.min(created)));
@@ -264,7 +265,8 @@ pub fn suspended(since: Timestamp) -> Status {
 }
 
 fn condition(kind: &'static str, holds: bool, reason: &'static str, message: &str, at: Timestamp) -> Condition {
-    let (status, message) = (if holds { "True" } else { "False" }, message.to_owned());
+    let status = if holds { "True" } else { "False" };
+    let message = message.to_owned();
     let checked_at = CheckedAt::LastUpdateTime(time(at));
     Condition { r#type: kind, status, reason, message, last_transition_time: time(at), checked_at }
 }

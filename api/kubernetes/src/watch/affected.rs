@@ -53,7 +53,7 @@ impl Affected {
         }
         if kind.kind == "Pod" {
             let host = |(namespace, name): &Key| Some((namespace.clone(), guest::host_name(name)?.to_owned()));
-            affected.keys.extend(Vec::from_iter(affected.keys.iter().filter_map(host)));
+            affected.keys.extend(affected.keys.iter().filter_map(host).collect::<Vec<_>>());
         }
         affected
     }
@@ -139,7 +139,8 @@ impl Affected {
     fn document(&mut self, kind: &Kind, id: DocumentId, worlds: Worlds<'_>) {
         let versions = worlds.map(|world| world.0.document_with(id));
         let Some(document) = versions.iter().flatten().next() else { return };
-        let (namespace, name) = (document.namespace().to_owned(), document.name().to_owned());
+        let namespace = document.namespace().to_owned();
+        let name = document.name().to_owned();
         if document.resource() == kind.stored_as() || (kind.kind == "Pod" && document.resource() == RECORDS) {
             self.keys.insert((namespace.clone(), name.clone()));
         }
@@ -149,7 +150,9 @@ impl Affected {
                 RECORDS => matches!(kind.kind, "Endpoints" | "EndpointSlice" | "PodDisruptionBudget"),
                 _ => kind.kind == "Event" && document.is_own(),
             };
-            self.namespaces.extend(is_read.then_some(namespace));
+            if is_read {
+                self.namespaces.push(namespace);
+            }
             return;
         };
         let is_service = of.kind == "Service";

@@ -68,8 +68,10 @@ pub fn between(kind: &Kind, old: &World, new: &World, changed: Option<&Changed>)
         return entries;
     }
     let affected = Affected::by(kind, changed, [old, new]);
-    let (mut known, mut after) = (affected.objects(kind, old), affected.objects(kind, new));
-    let (mut entries, mut written) = (Vec::new(), BTreeMap::new());
+    let mut known = affected.objects(kind, old);
+    let mut after = affected.objects(kind, new);
+    let mut entries = Vec::new();
+    let mut written = BTreeMap::new();
     let mut push = |key: Key, (version, is_logged): (u64, bool), before: Option<Value>, mut after: Option<Value>| {
         after.iter_mut().for_each(|after| after["metadata"]["resourceVersion"] = version.to_string().into());
         entries.push(Entry { key, version, is_logged, before: before.map(Object::new), after: after.map(Object::new) });

@@ -158,8 +158,11 @@ async fn run(feeds: Feeds, kind: Kind, caller: Arc<dyn Caller>, Followed { mut s
             Ok(None) => break,
             Err(_) => continue,
         };
-        let (began, changed) = (Instant::now(), Arc::new(change.changed));
-        let (old, new, by) = (World(state), World(Arc::clone(&change.state)), Arc::clone(&changed));
+        let began = Instant::now();
+        let changed = Arc::new(change.changed);
+        let old = World(state);
+        let new = World(Arc::clone(&change.state));
+        let by = Arc::clone(&changed);
         state = change.state;
         if is_used || !feeds.publish(kind, &changed, &state, None) {
             // Only logged writes are converted. Otherwise the watchers list again, and get the webhook's error there.
@@ -190,11 +193,14 @@ mod tests {
 
     #[test]
     fn a_watcher_that_joins_during_a_change_does_not_miss_it() {
-        let (kind, feeds, cluster) = (known("Pod"), Feeds::default(), Cluster::default());
+        let kind = known("Pod");
+        let feeds = Feeds::default();
+        let cluster = Cluster::default();
         let latest = cluster.world().0;
         let feed = Feed { steps: broadcast::Sender::new(QUEUE), latest, recent: VecDeque::new(), since: 0 };
         feeds.lock().insert(name(kind), feed);
-        let (changed, state) = (Arc::new(Changed::All), cluster.world().0);
+        let changed = Arc::new(Changed::All);
+        let state = cluster.world().0;
         assert!(feeds.publish(kind, &changed, &state, None), "nobody watches");
         let mut steps = feeds.lock()[&name(kind)].steps.subscribe();
         assert!(!feeds.publish(kind, &changed, &state, None), "the differences are needed");

@@ -53,7 +53,8 @@ impl History {
     }
 
     fn change(&self, state: &Arc<dyn ClusterState>, change: impl FnOnce(&mut Kept)) {
-        let (mut all, now) = (self.lock(), Instant::now());
+        let mut all = self.lock();
+        let now = Instant::now();
         let new = || Kept { at: now, state: Arc::clone(state), batches: HashMap::new() };
         let kept = all.entry(state.index()).or_insert_with(new);
         kept.at = now;

@@ -126,7 +126,8 @@ pub async fn computed<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 's
 impl Watcher {
     /// The existing objects, as events.
     async fn list(self: Arc<Self>, state: &Arc<dyn ClusterState>) -> Result<BoxStream<'static, Bytes>, Refusal> {
-        let (watcher, world) = (Arc::clone(&self), World(Arc::clone(state)));
+        let watcher = Arc::clone(&self);
+        let world = World(Arc::clone(state));
         let documents = || world.documents(&self.kind, self.namespace.as_deref());
         let kind = conversion::prepare(&*self.shared.caller, &world, &self.kind, documents).await?;
         if self.kind.is_plain() && self.selector.name().is_none() && self.namespace.as_deref() != Some(LEASES) {
@@ -142,9 +143,9 @@ impl Watcher {
         let mut objects =
             computed(move || world.matching(&kind, watcher.namespace.as_deref(), &watcher.selector)).await?;
         objects.sort_by_cached_key(version_of);
-        Ok(stream::iter(Vec::from_iter(
-            objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)),
-        ))
+        Ok(stream::iter(
+            objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)).collect::<Vec<_>>(),
+        )
         .boxed())
     }
 
@@ -173,7 +174,8 @@ impl Watcher {
         let next = next.filter(|next| next.index() < now.index()).unwrap_or_else(|| Arc::clone(now));
         let mut events = Vec::new();
         for (old, new) in [(&known, &next), (&next, now)].into_iter().filter(|(old, new)| old.index() < new.index()) {
-            let (kind, worlds) = (self.kind.clone(), [old, new].map(|state| World(Arc::clone(state))));
+            let kind = self.kind.clone();
+            let worlds = [old, new].map(|state| World(Arc::clone(state)));
             let changed = self.shared.feeds.changed(&kind, old.index(), new.index());
             let mut entries = computed(move || delta::between(&kind, &worlds[0], &worlds[1], changed.as_ref())).await?;
             // Computed parts can change without a version of their own, so they are sent again.
@@ -217,7 +219,8 @@ impl Watcher {
             _ => self.shared.history.keep_batch(self.kind.kind, old, new),
         }
         // A piece ends with a version, and holds several while they are small: each piece costs a write.
-        let (mut pieces, mut last): (Vec<Vec<u8>>, u64) = (Vec::new(), least);
+        let mut pieces: Vec<Vec<u8>> = Vec::new();
+        let mut last: u64 = least;
         for (at, (kind, object, version)) in found.iter().enumerate() {
             // A client that has the version of a later event would not ask for that event again.
             let is_early = *kind == "DELETED"

@@ -83,7 +83,8 @@ fn changes(old: &Arc<dyn ClusterState>, new: &Arc<dyn ClusterState>) -> BTreeSet
         all.extend(state.tasks().iter().map(task));
         all
     };
-    let (before, after) = (objects(old), objects(new));
+    let before = objects(old);
+    let after = objects(new);
     let ids = before.keys().chain(after.keys());
     ids.filter(|id| before.get(id) != after.get(id)).copied().collect()
 }

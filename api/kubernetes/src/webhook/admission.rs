@@ -100,7 +100,8 @@ impl Attempt {
             .into_iter()
             .filter(|key| query.is_true(key))
             .for_each(|key| options[key] = json!(true));
-        (options["apiVersion"], options["kind"]) = (json!("v1"), json!(format!("{}{what}Options", target.kind.name())));
+        options["apiVersion"] = json!("v1");
+        options["kind"] = json!(format!("{}{what}Options", target.kind.name()));
         Self::new(Operation::Connect, options, Value::Null)
     }
 }
@@ -132,7 +133,8 @@ impl<'a> Review<'a> {
     /// Returns whether the object has changed.
     pub async fn mutate(&self, attempt: &mut Attempt) -> Result<bool, Refusal> {
         // For each webhook that was called, the number of changes until its answer.
-        let (mut changes, mut seen) = (0, vec![None; self.mutating.len()]);
+        let mut changes = 0;
+        let mut seen = vec![None; self.mutating.len()];
         for is_second_pass in [false, true] {
             for (hook, seen) in self.mutating.iter().zip(&mut seen) {
                 if is_second_pass
@@ -160,7 +162,8 @@ impl<'a> Review<'a> {
     /// Returns all warnings about the attempt.
     pub async fn validate(&self, attempt: Attempt) -> Result<Vec<String>, Refusal> {
         let consents =
-            try_join_all(Vec::from_iter(self.validating.iter().map(|hook| self.ask(hook, &attempt, false)))).await?;
+            try_join_all(self.validating.iter().map(|hook| self.ask(hook, &attempt, false)).collect::<Vec<_>>())
+                .await?;
         Ok(attempt
             .warnings
             .into_iter()
@@ -185,9 +188,10 @@ impl<'a> Review<'a> {
             _ => Err(refusal),
         };
         if !hook.match_conditions.is_empty() {
-            let (conditions, request) = (hook.match_conditions.clone(), request.clone());
+            let conditions = hook.match_conditions.clone();
+            let request = request.clone();
             match computed(move || {
-                conditions_hold(&Vec::from_iter(conditions.iter().map(|one| &*one.expression)), &request)
+                conditions_hold(&conditions.iter().map(|one| &*one.expression).collect::<Vec<_>>(), &request)
             })
             .await?
             {
@@ -303,7 +307,8 @@ impl Status {
 /// Returns whether the object has changed.
 fn apply_patch(patch: &str, object: &mut Value) -> Result<bool, String> {
     let bytes = BASE64_STANDARD.decode(patch).map_err(|error| error.to_string())?;
-    let (patch, before) = (crate::request::parse(&bytes, "").map_err(|refusal| refusal.message)?, object.clone());
+    let patch = crate::request::parse(&bytes, "").map_err(|refusal| refusal.message)?;
+    let before = object.clone();
     if !patch.is_null() {
         crate::patch::json(object, &patch).map_err(|refusal| refusal.message)?;
     }

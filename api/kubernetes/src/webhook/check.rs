@@ -19,7 +19,8 @@ pub fn configuration(object: &Value, causes: &mut Causes) {
         Err(error) => return causes.invalid("webhooks", &object["webhooks"], error),
     };
     for (at, hook) in webhooks.iter().enumerate() {
-        let (path, name) = (format!("webhooks[{at}]"), &hook.name);
+        let path = format!("webhooks[{at}]");
+        let name = &hook.name;
         if !is_subdomain(name) || name.split('.').count() < 3 {
             causes.invalid(
                 format_args!("{path}.name"),

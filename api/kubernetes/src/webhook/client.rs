@@ -63,7 +63,8 @@ async fn exchange(
 ) -> Result<Value, Failure> {
     let url = Url::parse(url)?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let (name, world) = (ServerName::try_from(host.clone())?, world.clone());
+    let name = ServerName::try_from(host.clone())?;
+    let world = world.clone();
     let (server, port) = match to.service.clone() {
         Some(service) => skep_io::task::spawn_blocking(move || resolve(&world, &service)).await??,
         None => (Server::Host(host), url.port().unwrap_or(443)),
@@ -107,7 +108,8 @@ fn resolve(
         .iter()
         .find(|own| own.port == *port)
         .ok_or(format!("no service port {port} found for service {name:?}"))?;
-    let (slices, mut ready) = (world.slices_of(&service), Vec::new());
+    let slices = world.slices_of(&service);
+    let mut ready = Vec::new();
     for slice in &slices {
         let number = slice.ports.iter().find(|own| own.name == wanted.name).map(|own| own.port);
         ready.extend(slice.ready().filter_map(|endpoint| Some((endpoint, number?))));
@@ -137,7 +139,8 @@ fn verify(chain: &[CertificateDer<'_>], name: &ServerName<'_>, bundle: &str) -> 
     };
     let parsed = ParsedCertificate::try_from(own)?;
     if !trusted.iter().any(|root| root[..] == own[..]) {
-        let (mut roots, provider) = (RootCertStore::empty(), skep_io::tls::provider());
+        let mut roots = RootCertStore::empty();
+        let provider = skep_io::tls::provider();
         roots.add_parsable_certificates(trusted);
         let algorithms = provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, UnixTime::now(), algorithms)

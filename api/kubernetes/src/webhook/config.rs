@@ -111,7 +111,9 @@ impl Webhook {
         let others = match target.kind.custom() {
             _ if self.match_policy == "Exact" => Vec::new(),
             Some(custom) => custom.versions().collect(),
-            None => Vec::from_iter(crate::kinds::KINDS.iter().filter(|kind| kind.kind == target.kind.kind).cloned()),
+            None => {
+                crate::kinds::KINDS.iter().filter(|kind| kind.kind == target.kind.kind).cloned().collect::<Vec<_>>()
+            }
         };
         [target.kind.clone()]
             .into_iter()

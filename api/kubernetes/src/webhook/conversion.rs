@@ -36,7 +36,7 @@ struct Status {
 /// The target, ready to show its object or all its objects.
 pub async fn of_target(caller: &dyn Caller, world: &World, target: &Target) -> Result<Target, Refusal> {
     let documents = || match &target.name {
-        Some(name) => Vec::from_iter(world.document(&target.kind, target.namespace(), name)),
+        Some(name) => world.document(&target.kind, target.namespace(), name).into_iter().collect::<Vec<_>>(),
         None => world.documents(&target.kind, target.namespace.as_deref()),
     };
     Ok(Target { kind: prepare(caller, world, &target.kind, documents).await?, ..target.clone() })
@@ -60,9 +60,12 @@ pub async fn prepare(
     documents: impl FnOnce() -> Vec<Arc<Document>>,
 ) -> Result<Kind, Refusal> {
     let Some(custom) = kind.custom().filter(|custom| custom.has_webhook()) else { return Ok(kind.clone()) };
-    let (mut converted, mut left) = (HashMap::new(), documents().into_iter().peekable());
+    let mut converted = HashMap::new();
+    let mut left = documents().into_iter().peekable();
     while left.peek().is_some() {
-        let (mut keys, mut objects, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut objects = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(document) = left.next()
         {

@@ -153,7 +153,9 @@ pub fn admit(
     };
     let mut found = warnings(object, (read, position));
     // Each warning is reported once, not on every change of the object.
-    if let Some(old) = old.filter(|_| !found.is_empty()) {
+    if !found.is_empty()
+        && let Some(old) = old
+    {
         let known = warnings(old, read_with(old));
         found.retain(|new| !known.iter().any(|old| (&old.field, &old.message) == (&new.field, &new.message)));
     }

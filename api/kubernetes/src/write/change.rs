@@ -58,7 +58,8 @@ pub fn name_of(target: &Target, change: &Change) -> Result<String, Refusal> {
     }
     let (Change::Create(object) | Change::Mutated(object)) = change else { return Err(Refusal::no_path()) };
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default().to_owned();
-    let (name, prefix) = (text("name"), text("generateName"));
+    let name = text("name");
+    let prefix = text("generateName");
     if !name.is_empty() || prefix.is_empty() {
         return Ok(name);
     }
@@ -81,7 +82,8 @@ pub fn changed(
     change: &Change,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
-    let (WriteOptions { manager: _, force, validation, role: _ }, kind) = (options, &target.kind);
+    let WriteOptions { manager: _, force, validation, role: _ } = options;
+    let kind = &target.kind;
     if *force && !matches!(change, Change::Patch(_, PatchKind::Apply) | Change::Mutated(_)) {
         return Err(Refusal::bad("force may not be specified for a request that is no apply"));
     }
@@ -89,7 +91,8 @@ pub fn changed(
         let mut object = if empty == Empty::Kept { part(target, object) } else { without_computed(kind, object) };
         admission::check_form(kind, &mut object, *validation, empty).map(|warnings| (object, warnings))
     };
-    let (layout, missing) = (Layout::of(kind), || Refusal::not_found(kind, name));
+    let layout = Layout::of(kind);
+    let missing = || Refusal::not_found(kind, name);
     let (mut object, warnings) = match change {
         Change::Create(_) | Change::Mutated(_) if live.is_some() && target.name.is_none() => {
             return Err(Refusal::exists(kind, name));
@@ -135,10 +138,14 @@ fn without_computed(kind: &Kind, mut object: Value) -> Value {
 /// What a configuration says about the part of the object that the request writes.
 fn part(target: &Target, mut config: Value) -> Value {
     let has_status = target.kind.custom().is_none() || target.kind.stores_status();
-    if let Some(fields) = config.as_object_mut().filter(|_| has_status) {
+    if let Some(fields) = config.as_object_mut()
+        && has_status
+    {
         fields.retain(|key, _| IDENTITY.contains(&key.as_str()) || (key == "status") == (target.sub == "status"));
     }
-    if let Some(metadata) = config["metadata"].as_object_mut().filter(|_| target.sub == "status") {
+    if let Some(metadata) = config["metadata"].as_object_mut()
+        && target.sub == "status"
+    {
         metadata.retain(|key, _| ["name", "namespace", "uid", "resourceVersion"].contains(&key.as_str()));
     }
     config
@@ -195,7 +202,8 @@ pub fn check_version(
     live: &Value,
     document: Option<&Document>,
 ) -> Result<(), Refusal> {
-    let (given, name) = (&object["metadata"], live["metadata"]["name"].as_str().unwrap_or_default());
+    let given = &object["metadata"];
+    let name = live["metadata"]["name"].as_str().unwrap_or_default();
     let [uid, read] = ["uid", "resourceVersion"].map(|key| given[key].as_str().filter(|text| !text.is_empty()));
     if read.is_none() && matches!(change, Change::Replace(_)) && (kind.custom().is_some() || kind.kind == DEFINITION) {
         let cause =
@@ -270,9 +278,13 @@ pub fn clean(kind: &Kind, object: &mut Value) {
 pub fn set_generation(kind: &Kind, before: Option<&Value>, object: &mut Value) {
     let counts = |key: &str| key != "metadata" && (key != "status" || !kind.stores_status());
     let fields = |object: &'_ Value| {
-        Vec::from_iter(
-            object.as_object().into_iter().flatten().filter(|(key, _)| counts(key)).map(|(key, _)| key.clone()),
-        )
+        object
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| counts(key))
+            .map(|(key, _)| key.clone())
+            .collect::<Vec<_>>()
     };
     let is_same = before.is_some_and(|before| {
         let annotations =

@@ -25,7 +25,8 @@ pub enum Binding {
 /// # Errors
 /// 422 if the claim names a volume that is reserved for another.
 pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mut Value) -> Result<Binding, Refusal> {
-    let (kind, of_volumes) = (known("PersistentVolumeClaim"), known("PersistentVolume"));
+    let kind = known("PersistentVolumeClaim");
+    let of_volumes = known("PersistentVolume");
     if !object["spec"].is_object() {
         return Ok(Binding::None);
     }

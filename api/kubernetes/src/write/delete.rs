@@ -30,7 +30,9 @@ use crate::webhook::config::Operation;
 
 impl Decide for DeleteOptions {
     fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
-        let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+        let kind = &target.kind;
+        let namespace = target.namespace();
+        let name = target.name();
         let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
         if target.sub == "eviction" {
             let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
@@ -59,7 +61,9 @@ impl Decide for DeleteOptions {
 /// Removes an object. The answer is the object if it is still terminating, otherwise a `Status`.
 fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let DeleteOptions { grace_seconds, uid, version, propagation, role } = options;
-    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+    let kind = &target.kind;
+    let namespace = target.namespace();
+    let name = target.name();
     let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let document = world.document(kind, namespace, name);
     if *role < Role::Admin && (kind.kind != "Pod" || document.is_some()) {
@@ -159,7 +163,8 @@ fn stored(world: &World, target: &Target, document: &Document, mut deletion: Del
 fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {
     match writes.last() {
         Some(Write::Put(marked)) => {
-            let (mut object, marked) = (live, meta::content(marked));
+            let mut object = live;
+            let marked = meta::content(marked);
             for key in ["deletionTimestamp", "deletionGracePeriodSeconds", "finalizers"] {
                 marked["metadata"].get(key).inspect(|value| object["metadata"][key] = (*value).clone());
             }
@@ -188,8 +193,8 @@ pub async fn all(
         let text = |key: &str| {
             object["metadata"][key].as_str().filter(|_| key == "name" || kind.namespaced).map(str::to_owned)
         };
-        let (one, options) =
-            (Target { namespace: text("namespace"), name: text("name"), ..target.clone() }, options.clone());
+        let one = Target { namespace: text("namespace"), name: text("name"), ..target.clone() };
+        let options = options.clone();
         match store.settle(&one, Arc::new(options)).await {
             Ok(answer) => warnings = answer.warnings,
             // Removed with another one, or computed.
@@ -215,7 +220,8 @@ fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Deci
 /// Refuses an eviction that a PodDisruptionBudget does not allow. The writes record the pod in its budgets, so that of
 /// concurrent evictions one is decided again.
 fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Write>, Refusal> {
-    let (kind, mut writes) = (known("PodDisruptionBudget"), Vec::new());
+    let kind = known("PodDisruptionBudget");
+    let mut writes = Vec::new();
     let typed = Pod::of(pod);
     let is_exempt = typed.status.phase == Phase::Pending || typed.is_terminating();
     for document in world.documents(kind, Some(namespace)).iter().filter(|_| !is_exempt) {
@@ -261,7 +267,7 @@ fn abandon_member(world: &World, target: &Target) -> Vec<Write> {
     let Some(pod) = pod.filter(|task| Origin::of_task(task).kind == "StatefulSet") else { return Vec::new() };
     let removed = world.0.services_being_removed().into_iter();
     let removed = removed.filter(|service| service.spec.annotations.name == pod.service_name).map(|service| service.id);
-    let services = BTreeSet::from_iter(removed.chain(pod.service));
+    let services: BTreeSet<_> = removed.chain(pod.service).collect();
     let is_unseen = |task: &Task| {
         let node = task.node.and_then(|node| world.0.node(node));
         !task.status.state.is_terminal() && node.is_some_and(|node| node.state != NodeState::Ready)

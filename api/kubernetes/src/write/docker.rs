@@ -32,7 +32,9 @@ pub fn decide(
     (live, object): (&Value, &Value),
     role: Role,
 ) -> Result<Outcome, Refusal> {
-    let (kind, name, docker) = (&target.kind, target.name(), &service.spec.annotations.name);
+    let kind = &target.kind;
+    let name = target.name();
+    let docker = &service.spec.annotations.name;
     let invalid = |field: String, text: String| Refusal::invalid(kind, name, &[(field, text)]);
     let paused = (object["spec"]["paused"] == true).then(|| "spec.paused".to_owned());
     if let Some(field) = operated(kind, live, object).err().or(paused) {

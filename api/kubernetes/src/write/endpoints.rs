@@ -20,10 +20,13 @@ const MAX_ADDRESSES: usize = 1000;
 /// # Errors
 /// 422 for a new address that is none, or to which no Service may lead.
 pub fn admit(world: &World, kind: &Kind, old: Option<&Value>, object: &Value) -> Result<Vec<String>, Refusal> {
-    let ((namespace, name), slices) = (key(object), Slice::all_of(object));
+    let (namespace, name) = key(object);
+    let slices = Slice::all_of(object);
     let field = if kind.kind == "Endpoints" { "subsets" } else { "endpoints" };
-    let (all, known_before) = (addresses(&slices), addresses(&old.map(Slice::all_of).unwrap_or_default()));
-    let (mut causes, mut warnings) = (Causes::default(), BTreeSet::new());
+    let all = addresses(&slices);
+    let known_before = addresses(&old.map(Slice::all_of).unwrap_or_default());
+    let mut causes = Causes::default();
+    let mut warnings = BTreeSet::new();
     if all.len() > MAX_ADDRESSES.max(known_before.len()) {
         causes.add(field, format_args!("Too many: {}: must have at most {MAX_ADDRESSES} addresses", all.len()));
     }

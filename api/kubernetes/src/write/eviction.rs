@@ -27,10 +27,12 @@ pub async fn evict(
     let task = store.current().await?.pod_task(target.namespace(), target.name()).map(|pod| Task::clone(&pod.task));
     let mut answer = store.settle(target, Arc::new(options)).await?;
     let Some(task) = task else { return Ok(answer) };
-    let (evicted_at, mut deadline) = (cluster.latest().0.now(), Instant::now() + BEGINS_WITHIN);
+    let evicted_at = cluster.latest().0.now();
+    let mut deadline = Instant::now() + BEGINS_WITHIN;
     loop {
         let world = cluster.latest();
-        let (left, now) = (volumes_left(&world, &task), world.0.task(task.id));
+        let left = volumes_left(&world, &task);
+        let now = world.0.task(task.id);
         // A dry run stops nothing, and nothing replaces a bare pod.
         let is_replaced = now.as_ref().is_none_or(|now| now.desired > TaskState::Running)
             && task.service.is_some_and(|service| world.0.service(service).is_some());
@@ -42,7 +44,8 @@ pub async fn evict(
         }
         if !is_replaced || !is_ready || left.iter().all(has_failed) || Instant::now() >= deadline {
             answer.warnings.extend(left.iter().map(|volume| {
-                let (name, node) = (volume.name(), quote(&volume.owner_name));
+                let name = volume.name();
+                let node = quote(&volume.owner_name);
                 format!(
                     "the volume {name} is still on {node}: run `skep node drain {node} --wait` before you turn it off"
                 )

@@ -17,7 +17,9 @@ use crate::view::guest::{TARGET, pod_name};
 const FORBIDDEN: [&str; 6] = ["ports", "resources", "lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+    let kind = &target.kind;
+    let namespace = target.namespace();
+    let name = target.name();
     let invalid = |text: String| Refusal::invalid(kind, name, &[("spec.ephemeralContainers".to_owned(), text)]);
     let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let (mut wanted, warnings) = changed(target, name, Some(&live), change, options)?;
@@ -28,14 +30,15 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
         target.into_iter().for_each(|name| container["targetContainerName"] = name);
     }
     let list = |pod: &Value, key: &str| pod["spec"][key].as_array().cloned().unwrap_or_default();
-    let (known, wanted) = (list(&live, "ephemeralContainers"), list(&wanted, "ephemeralContainers"));
+    let known = list(&live, "ephemeralContainers");
+    let wanted = list(&wanted, "ephemeralContainers");
     if let Some(gone) = known.iter().find(|container| !wanted.contains(container)) {
         return Err(invalid(format!("Forbidden: the container {} may not be removed or changed", gone["name"])));
     }
     let mut decision = Decision::new([], live.clone(), warnings).rereading(name);
     decision.answer.object["spec"]["ephemeralContainers"] = json!(wanted);
     let own = [list(&live, "containers"), list(&live, "initContainers"), known.clone()].concat();
-    let mut names = Vec::from_iter(own.iter().map(|container| &container["name"]));
+    let mut names: Vec<_> = own.iter().map(|container| &container["name"]).collect();
     for container in wanted.iter().filter(|container| !known.contains(container)) {
         if names.contains(&&container["name"]) {
             return Err(invalid(format!("Duplicate value: {}", container["name"])));

@@ -22,7 +22,8 @@ pub fn check(kind: &Kind, old: &Value, object: &Value, causes: &mut Causes) {
             );
         }
     }
-    let (before, after) = (Metadata::read(old), Metadata::read(object));
+    let before = Metadata::read(old);
+    let after = Metadata::read(object);
     if before.is_terminating() && after.finalizers.iter().any(|name| !before.finalizers.contains(name)) {
         causes.add("metadata.finalizers", "Forbidden: no new finalizers can be added if the object is being deleted");
     }

@@ -58,7 +58,7 @@ const PATHS: [(&str, &str); 15] = [
 
 /// One warning for each part, unless the object needed it before.
 pub fn warnings(kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<String> {
-    let mut known = Vec::from_iter(old.into_iter().flat_map(|old| signs(kind, old)).map(|(_, part)| part));
+    let mut known: Vec<_> = old.into_iter().flat_map(|old| signs(kind, old)).map(|(_, part)| part).collect();
     let mut found = Vec::new();
     for (sign, part) in signs(kind, object) {
         if !known.contains(&part) {

@@ -15,14 +15,16 @@ use crate::view::World;
 use crate::view::node::is_own_label;
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, name) = (&target.kind, target.name());
+    let kind = &target.kind;
+    let name = target.name();
     if matches!(change, Change::Create(_)) {
         return Err(Refusal::no_method("a node comes with docker swarm join"));
     }
     let node = world.node_named(name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let live = world.get(kind, "", name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let (mut object, mut warnings) = changed(target, name, Some(&live), change, options)?;
-    let (mut causes, mut taints) = (Causes::default(), Vec::new());
+    let mut causes = Causes::default();
+    let mut taints = Vec::new();
     super::admission::validate(world, kind, Some(&live), &object, &mut causes);
     let [old, new] = [&live, &object].map(|node| &node["metadata"]["labels"]);
     for (key, value) in

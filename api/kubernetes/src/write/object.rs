@@ -35,7 +35,8 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
 
 /// What the mutating webhooks are sent: the object with its defaults, not yet validated.
 pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Attempt, Refusal> {
-    let (kind, name) = (&target.kind, name_of(target, change)?);
+    let kind = &target.kind;
+    let name = name_of(target, change)?;
     let document = world.document(kind, target.namespace(), &name);
     // A creation learns only later that its name is taken.
     let live = target.name.as_ref().and_then(|name| world.get(kind, target.namespace(), name));
@@ -56,7 +57,8 @@ pub fn computed_status(world: &World, target: &Target) -> Result<Decision, Refus
 }
 
 fn stored(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, namespace) = (&target.kind, target.namespace());
+    let kind = &target.kind;
+    let namespace = target.namespace();
     let name = name_of(target, change)?;
     let document = world.document(kind, namespace, &name);
     // A patch would store the placeholder that is shown for it.
@@ -97,7 +99,8 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     if before.as_ref() == Some(&object) {
         return Ok(Decision::new([], live.unwrap_or_default(), warnings));
     }
-    let (answer, metadata) = (shown(kind, object.clone(), live.as_ref()), Metadata::read(&object));
+    let answer = shown(kind, object.clone(), live.as_ref());
+    let metadata = Metadata::read(&object);
     let write = match document.as_deref() {
         Some(document) if metadata.is_terminating() && metadata.finalizers.is_empty() && !lingers(world, document) => {
             Write::RemoveDocument(document.id, document.meta.version)
@@ -189,7 +192,8 @@ fn complete(world: &World, kind: &Kind, before: Option<&Value>, object: &mut Val
 
 /// Gives an object the name and namespace of the request.
 fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut Value) -> Result<(), Refusal> {
-    let (kind, namespace) = (&target.kind, target.namespace());
+    let kind = &target.kind;
+    let namespace = target.namespace();
     let differs =
         |key: &str, wanted: &str| object["metadata"][key].as_str().is_some_and(|own| !["", wanted].contains(&own));
     if (kind.namespaced && differs("namespace", namespace)) || differs("name", name) {
@@ -270,7 +274,9 @@ fn shown(kind: &Kind, mut object: Value, live: Option<&Value>) -> Value {
         for key in ["uid", "resourceVersion", "creationTimestamp"] {
             object["metadata"][key] = live["metadata"][key].clone();
         }
-        if let Some(status) = live.get("status").filter(|_| !kind.is_plain()) {
+        if let Some(status) = live.get("status")
+            && !kind.is_plain()
+        {
             object["status"] = status.clone();
         }
     }

@@ -38,7 +38,8 @@ pub fn changed(
     change: &Change,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
-    let (kind, name) = (&target.kind, target.name());
+    let kind = &target.kind;
+    let name = target.name();
     let refused = |what: &str| {
         Refusal::forbidden(format!(
             "{} \"{name}\": operators change replicas and images, restart, pause and undo; {what} needs the role admin",

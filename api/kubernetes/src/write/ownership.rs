@@ -30,13 +30,14 @@ pub fn check(
     }
     let (namespace, name) = key(object);
     let inputs = Inputs::of(world, &namespace);
-    let (before, after) = (Uses::of(&inputs, None, live), Uses::of(&inputs, Some(object), Some(object)));
+    let before = Uses::of(&inputs, None, live);
+    let after = Uses::of(&inputs, Some(object), Some(object));
     let hosts = after
         .addresses
         .into_iter()
         .filter(|address| !before.addresses.contains(address))
         .map(|new| Claim::Host(new.host));
-    let added = Vec::from_iter(hosts.chain(after.others.into_iter().filter(|claim| !before.others.contains(claim))));
+    let added: Vec<_> = hosts.chain(after.others.into_iter().filter(|claim| !before.others.contains(claim))).collect();
     if added.is_empty() {
         return Ok(());
     }
@@ -82,7 +83,9 @@ impl Uses {
         }
         let asked = own.into_iter().filter(|object| object["kind"] == "Service").flat_map(ports::asked_by);
         uses.others.extend(asked.map(|(protocol, number)| {
-            let (name, published, mode) = (String::new(), Some(number), PublishMode::Ingress);
+            let name = String::new();
+            let published = Some(number);
+            let mode = PublishMode::Ingress;
             Claim::Port(PortConfig { name, protocol, target: 0, published, mode, address: None })
         }));
         uses
@@ -113,8 +116,8 @@ mod tests {
 
     /// The right that the account of the object's namespace lacks.
     fn lacks(cluster: &Cluster, live: Option<&Value>, object: &Value) -> String {
-        let (account, kind) =
-            (Account { namespace: key(object).0, name: "ci".into() }, object["kind"].as_str().unwrap());
+        let account = Account { namespace: key(object).0, name: "ci".into() };
+        let kind = object["kind"].as_str().unwrap();
         let refusal = check(&cluster.world(), &account, known(kind), (live, object)).err();
         refusal.map(|refusal| refusal.message.rsplit(' ').next().unwrap().replace(['`', '\''], "")).unwrap_or_default()
     }

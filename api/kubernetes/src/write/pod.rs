@@ -26,7 +26,8 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 /// # Errors
 /// 422 if more of its spec changes than Kubernetes allows.
 pub fn update(target: &Target, live: &Value, document: &Document, object: &mut Value) -> Result<(), Refusal> {
-    let (stored, mut spec) = (meta::stored(document), std::mem::take(&mut object["spec"]));
+    let stored = meta::stored(document);
+    let mut spec = std::mem::take(&mut object["spec"]);
     object["spec"] = stored["spec"].clone();
     let mut wanted = live["spec"].clone();
     for to in [&mut wanted, &mut object["spec"]] {
@@ -60,7 +61,9 @@ pub fn record(
     mut object: Value,
     mut warnings: Vec<String>,
 ) -> Result<Decision, Refusal> {
-    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+    let kind = &target.kind;
+    let namespace = target.namespace();
+    let name = target.name();
     if !is_same(&live["spec"], &object["spec"]) {
         return Err(Refusal::forbidden(format!("pods \"{name}\" belongs to its workload: change the template there")));
     }
@@ -71,7 +74,8 @@ pub fn record(
     }
     warnings.extend(stays_a_replica(world, target, live, &object));
     let path = Kind::Pod.path(namespace, name);
-    let (stored, uid) = (world.0.document(&path), live["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
+    let stored = world.0.document(&path);
+    let uid = live["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
     let known = stored.as_ref().map(|stored| stored.read::<PodRecord>()).transpose()?.filter(|known| known.uid == uid);
     let mut answer = object.clone();
     answer["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();

@@ -39,7 +39,8 @@ pub fn admit(
 }
 
 fn about_new_labels(world: &World, namespace: &str, old: &Value, new: &Value) -> Vec<String> {
-    let (mut warnings, level) = (Vec::new(), Policy::of_object(new).enforce);
+    let mut warnings = Vec::new();
+    let level = Policy::of_object(new).enforce;
     if level != Policy::of_object(old).enforce {
         // The ReplicaSets and pods of a workload would repeat it.
         let is_root = |object: &&Value| object["metadata"]["ownerReferences"].get(0).is_none();

@@ -102,7 +102,9 @@ impl Decide for Scaling {
 }
 
 fn autoscaling(world: &World, target: &Target) -> Option<Autoscale> {
-    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+    let kind = &target.kind;
+    let namespace = target.namespace();
+    let name = target.name();
     let service = match world.document(kind, namespace, name) {
         Some(document) => world.service_of(&document)?,
         None => world.docker_service(kind, namespace, name)?.0,

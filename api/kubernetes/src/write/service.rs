@@ -22,7 +22,8 @@ pub fn allocate(world: &World, live: Option<&Value>, object: &mut Value) -> Resu
     let invalid = |field: &str, text: String| Refusal::invalid(kind, &name, &[(field.to_owned(), text)]);
     let stored = world.document(kind, &namespace, &name).map(|document| meta::content(&document));
     live.inspect(|live| follow_type(live, object));
-    let (path, holders) = (Document::path(&kind.resource(), &namespace, &name), world.port_holders());
+    let path = Document::path(&kind.resource(), &namespace, &name);
+    let holders = world.port_holders();
     let known_ports = live.map(ports::of_service).unwrap_or_default();
     let is_held = |port: &NodePort| holders.get(port).is_some_and(|holder| *holder != path);
     let mut asked_ports = ports::of_service(object).into_iter().filter(|port| !known_ports.contains(port));
@@ -57,7 +58,8 @@ pub fn allocate(world: &World, live: Option<&Value>, object: &mut Value) -> Resu
 fn follow_type(live: &Value, object: &mut Value) {
     let (old, Some(spec)) = (&live["spec"], object["spec"].as_object_mut()) else { return };
     let has = |key: &str, values: &[&str]| spec.get(key).is_some_and(|own| values.iter().any(|value| own == value));
-    let (is_published, is_alias) = (has("type", &["NodePort", "LoadBalancer"]), has("type", &["ExternalName"]));
+    let is_published = has("type", &["NodePort", "LoadBalancer"]);
+    let is_alias = has("type", &["ExternalName"]);
     let is_sticky = has("sessionAffinity", &["ClientIP"]);
     spec.retain(|key, value| match key.as_str() {
         "clusterIP" | "clusterIPs" | "ipFamilies" | "ipFamilyPolicy" | "internalTrafficPolicy" => !is_alias,
@@ -68,7 +70,7 @@ fn follow_type(live: &Value, object: &mut Value) {
     let known = old["ports"].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
     let ports = spec.get_mut("ports").and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default();
-    let asked = Vec::from_iter(ports.iter().filter_map(ports::of_port));
+    let asked: Vec<_> = ports.iter().filter_map(ports::of_port).collect();
     for port in ports.iter_mut().filter(|port| port.is_object()) {
         let before = known.iter().find(|other| name(other) == name(port)).and_then(ports::of_port);
         match (ports::of_port(port), before) {

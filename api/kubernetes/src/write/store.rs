@@ -173,9 +173,8 @@ impl<'a> Store<'a> {
     }
 
     async fn in_storage_version(&self, world: &World, kind: &Kind, write: Write) -> Result<Write, Refusal> {
-        let mut versions = Vec::from_iter(
-            kind.custom().filter(|custom| custom.has_webhook()).into_iter().flat_map(CustomKind::versions),
-        );
+        let mut versions: Vec<_> =
+            kind.custom().filter(|custom| custom.has_webhook()).into_iter().flat_map(CustomKind::versions).collect();
         versions.retain(|kind| kind.custom().is_some_and(|custom| custom.version().is_storage));
         let (Some(storage), Write::Put(document)) = (versions.pop(), &write) else { return Ok(write) };
         let object = document.object()?;

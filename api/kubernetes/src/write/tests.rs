@@ -223,7 +223,8 @@ async fn shop_in(mut cluster: Cluster) -> Cluster {
 /// Every request that changes an object: method, sub-resource and body.
 fn changes(object: &Value) -> Vec<(&'static str, &'static str, Value)> {
     let label = json!({"metadata": {"labels": {"new": "label"}}});
-    let (mut labelled, scale) = (object.clone(), json!({"spec": {"replicas": 7}}));
+    let mut labelled = object.clone();
+    let scale = json!({"spec": {"replicas": 7}});
     crate::patch::merge(&mut labelled, &label);
     let applied = json!({"metadata": {"name": object["metadata"]["name"], "labels": {"new": "label"}}});
     let json_patch = json!([{"op": "add", "path": "/metadata/labels", "value": {"new": "label"}}]);
@@ -246,7 +247,8 @@ fn changes(object: &Value) -> Vec<(&'static str, &'static str, Value)> {
 
 #[tokio::test]
 async fn a_dry_run_of_any_verb_and_kind_is_answered_like_the_write_and_writes_nothing() {
-    let (mut cluster, mut written) = (shop().await, BTreeSet::new());
+    let mut cluster = shop().await;
+    let mut written = BTreeSet::new();
     for kind in KINDS.iter().filter(|kind| kind.class != Class::Computed) {
         // Both kinds of Event share their names.
         let name = format!("{}{}", kind.kind.to_lowercase(), kind.group().len());
@@ -304,10 +306,8 @@ async fn misspelt_options_of_a_deletion_are_refused_and_preconditions_hold() {
     assert_eq!(code(&format!("{WEB}?dryRun=true"), json!({})).await, Some(400));
     assert_eq!(code(WEB, json!({"preconditions": {"uid": "other"}})).await, Some(409));
     let pod = cluster.world().pods(None)[0]["metadata"]["name"].as_str().unwrap().to_owned();
-    let (uri, body) = (
-        format!("/api/v1/namespaces/shop/pods/{pod}/eviction"),
-        json!({"deleteOptions": {"preconditions": {"uid": "x"}}}),
-    );
+    let uri = format!("/api/v1/namespaces/shop/pods/{pod}/eviction");
+    let body = json!({"deleteOptions": {"preconditions": {"uid": "x"}}});
     assert_eq!(send(&cluster, Role::Operator, "POST", &uri, &body).await.unwrap_err().code, 409);
 }
 
@@ -379,7 +379,8 @@ async fn an_operator_undoes_a_change_of_hidden_values() {
 async fn an_admin_who_takes_over_a_service_is_told_what_it_loses() {
     // The manifest that is shown for a pod of the Kubernetes model has its user.
     let mut cluster = shop_in(Cluster::without_pod_network()).await;
-    let (uri, config) = (format!("{}?force=true", WEB.replace("web", "db")), json!({"spec": {"minReadySeconds": 3}}));
+    let uri = format!("{}?force=true", WEB.replace("web", "db"));
+    let config = json!({"spec": {"minReadySeconds": 3}});
     let apply = "PATCH application/apply-patch+yaml";
     assert_eq!(send(&cluster, Role::Operator, apply, &uri, &config).await.unwrap_err().code, 403);
     let warnings = store(&mut cluster, Role::Admin, apply, &uri, &config).await.warnings;
@@ -442,8 +443,10 @@ async fn a_misspelt_setting_is_a_warning_and_a_misspelt_guard_is_refused() {
 
 #[tokio::test]
 async fn scaling_an_autoscaled_workload_gets_a_warning() {
-    let (mut cluster, kind) = (shop().await, known("HorizontalPodAutoscaler"));
-    let (uri, scale) = (format!("{WEB}/scale"), json!({"spec": {"replicas": 0}}));
+    let mut cluster = shop().await;
+    let kind = known("HorizontalPodAutoscaler");
+    let uri = format!("{WEB}/scale");
+    let scale = json!({"spec": {"replicas": 0}});
     assert_eq!(send(&cluster, Role::Admin, MERGE, &uri, &scale).await.unwrap().0.warnings, [""; 0]);
     accepted(&mut cluster, "POST", &collection(kind), example(kind, "web")).await;
     let warnings = send(&cluster, Role::Admin, MERGE, &uri, &scale).await.unwrap().0.warnings;
@@ -459,7 +462,10 @@ async fn a_new_replica_set_desires_only_the_pods_that_its_rollout_has_reached() 
     let desired = |cluster: &Cluster| {
         let world = cluster.world();
         let revisions = world.revisions(known("Deployment"), "shop", "web");
-        Vec::from_iter(revisions.iter().map(|(document, _)| world.replica_set(document)["spec"]["replicas"].as_u64()))
+        revisions
+            .iter()
+            .map(|(document, _)| world.replica_set(document)["spec"]["replicas"].as_u64())
+            .collect::<Vec<_>>()
     };
     assert_eq!(desired(&cluster), [Some(1), Some(0)]);
     cluster.core.paused.clear();

@@ -65,7 +65,8 @@ fn starts(service: &Node) -> BTreeMap<&str, PathStart> {
 
 fn relative(mount: &Mount, starts: &BTreeMap<&str, PathStart>, options: &Options) -> Option<(String, ClientPath)> {
     let absolute = mount.host_path()?;
-    let (source, project) = (Path::new(absolute), options.directory.as_path());
+    let source = Path::new(absolute);
+    let project = options.directory.as_path();
     // The root is no project directory: the dashboard has none.
     let is_inside = project.parent().is_some() && source.starts_with(project);
     let base = starts.get(absolute).copied();
@@ -128,7 +129,7 @@ mod tests {
         let volumes = "volumes: ['./a/../db/:/1', '.:/2', '../x:/3:ro', '~/y:/4', '${PWD}/z:/5', '/srv:/6', \
                        {type: bind, source: long, target: /7}]";
         let checkout = read(volumes, false).unwrap().checkout.unwrap();
-        let paths = Vec::from_iter(checkout.services["shop_app"].relative.values().map(String::as_str));
+        let paths: Vec<_> = checkout.services["shop_app"].relative.values().map(String::as_str).into_iter().collect();
         assert_eq!(paths, ["./db", ".", "../x", "~/y", "./z", "./long"]);
         assert_eq!(checkout.paths["../x"].absolute, "/home/me/x");
         assert!(checkout.paths["./z"].is_absolute && !checkout.paths["./db"].is_absolute);

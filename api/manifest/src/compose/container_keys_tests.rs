@@ -60,7 +60,7 @@ fn the_keys_of_a_single_host_reach_the_specs() {
     let wanted = wanted(FILE);
     let [vpn, client, mail] =
         ["demo_vpn", "demo_client", "demo_mail"].map(|name| canonical(&wanted.services[name].to_json()));
-    let ports = Vec::from_iter(vpn["EndpointSpec"]["Ports"].as_object().unwrap().keys().cloned());
+    let ports: Vec<_> = vpn["EndpointSpec"]["Ports"].as_object().unwrap().keys().cloned().into_iter().collect();
     assert_eq!(ports, ["127.0.0.1:80:80/tcp", "53:53/udp", "::1:80:80/tcp"]);
     let options = json!({"skep.ipv4-address": "10.9.0.2", "skep.ipv6-address": "fd09::2"});
     assert_eq!(vpn["TaskTemplate"]["Networks"]["demo_net"]["DriverOpts"], options);
@@ -284,7 +284,7 @@ fn gpus_become_cdi_devices() {
         (&reserved("driver: cdi, device_ids: [amd.com/gpu=0], capabilities: [gpu]"), "amd.com/gpu=0"),
     ] {
         let privileges = wanted(&file(keys)).services["demo_a"].task.containers[0].privileges.clone().unwrap();
-        assert_eq!(Vec::from_iter(privileges.devices.into_iter().map(|device| device.host)).join(" "), expected);
+        assert_eq!(privileges.devices.into_iter().map(|device| device.host).collect::<Vec<_>>().join(" "), expected);
     }
     for keys in ["gpus: some", &reserved("capabilities: [tpu]"), &reserved("count: 1, device_ids: ['0']")] {
         assert!(read(&file(keys), &fake::options()).is_err(), "{keys}");

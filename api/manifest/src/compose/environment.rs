@@ -31,7 +31,8 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
     fields(tree, |section| {
         let shared = production.get(&section.key)?;
         let own = |entry: &Entry| {
-            let (own, shared) = (&entry.value, shared.get(&entry.key)?);
+            let own = &entry.value;
+            let shared = shared.get(&entry.key)?;
             let is_shared =
                 |key: &str| own.get(key).zip(shared.get(key)).is_some_and(|(own, other)| is_equal(own, other));
             let fixed: &[&str] = match &*section.key {
@@ -48,7 +49,7 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
                 }
                 _ => return None,
             };
-            let mut fixed = Vec::from_iter(fixed.iter().copied().filter(|key| is_shared(key)));
+            let mut fixed: Vec<_> = fixed.iter().copied().filter(|key| is_shared(key)).collect();
             // An external object or a share under a name of the environment's choice is its own.
             if fixed.contains(&"external") && own.get("name").is_some() && !is_shared("name") {
                 fixed.clear();
@@ -57,7 +58,8 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
                 fixed.retain(|key| *key != "driver");
             }
             if !fixed.is_empty() {
-                let (key, name) = (&entry.key, &environment.name);
+                let key = &entry.key;
+                let name = &environment.name;
                 problems.warn(entry.location, format!("{name} has its own {key}, and not that of production"));
             }
             let is_secret_file = |field: &Entry| section.key == "secrets" && field.key == "file" && is_shared("file");
@@ -71,10 +73,14 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
 
 fn own_env_files(service: &Rc<Node>, shared: &Node, environment: &Environment) -> Rc<Node> {
     let path_of = |item: &Rc<Node>| item.get("path").unwrap_or(item).as_text().map(str::to_owned);
-    let paths = Vec::from_iter(shared.get("env_file").into_iter().flat_map(|files| match &files.value {
-        Value::Sequence(list) => list.iter().map(path_of).collect(),
-        Value::Scalar { .. } | Value::Mapping(_) => vec![path_of(files)],
-    }));
+    let paths: Vec<_> = shared
+        .get("env_file")
+        .into_iter()
+        .flat_map(|files| match &files.value {
+            Value::Sequence(list) => list.iter().map(path_of).collect(),
+            Value::Scalar { .. } | Value::Mapping(_) => vec![path_of(files)],
+        })
+        .collect();
     let own = |item: &Rc<Node>| match &item.value {
         _ if !paths.contains(&path_of(item)) => item.clone(),
         Value::Mapping(_) => fields(item, |field| (field.key == "path").then(|| own_file(&field.value, environment))),
@@ -127,7 +133,7 @@ pub fn separate(
     let mut hosts = own_hosts(production, environment, scope, is_taken);
     hosts.retain(|host, _| !host.ends_with(&plain));
     let mounts = production.iter().flat_map(|service| service.spec.mounts());
-    let written = Vec::from_iter(mounts.filter(|mount| !mount.read_only).filter_map(Mount::host_path).map(Path::new));
+    let written: Vec<_> = mounts.filter(|mount| !mount.read_only).filter_map(Mount::host_path).map(Path::new).collect();
     for StackService { key, location, spec, .. } in services {
         replace_hosts(&mut spec.annotations.labels, &hosts);
         let Some(shared) = production.iter().find(|other| other.key == *key).map(|other| &other.spec) else { continue };
@@ -151,7 +157,9 @@ pub fn separate(
                 left_out.extend(replaced.map(|path| format!("the path {path} (it gets a volume)")));
             }
         }
-        left_out.extend(has_had_labels.then(|| "the container's name or its labels for a proxy".to_owned()));
+        if has_had_labels {
+            left_out.push("the container's name or its labels for a proxy".to_owned());
+        }
         if !left_out.is_empty() {
             let what = skep_proto::text::listed(&left_out, "and");
             problems.warn(*location, format!("in {name}, {key} lacks what production has: {what}"));
@@ -171,7 +179,7 @@ fn own_hosts(
         let containers = service.spec.task.containers.iter().map(|container| &container.labels);
         [&*service.spec.annotations.labels].into_iter().chain(containers)
     });
-    let routes = Vec::from_iter(labels.flat_map(|labels| ServiceRoutes::of(labels).served));
+    let routes: Vec<_> = labels.flat_map(|labels| ServiceRoutes::of(labels).served).collect();
     let main = routes.iter().find(|route| route.redirect_to.is_empty() && !route.host.starts_with('*'));
     let first_label = |host: &str| host.split('.').next().unwrap_or_default().to_owned();
     let own = |host: &String| {
@@ -195,10 +203,10 @@ fn own_hosts(
 fn replace_hosts(labels: &mut Labels, hosts: &BTreeMap<String, String>) {
     let ServiceRoutes { served, names, .. } = ServiceRoutes::of(labels);
     let shared = served.iter().zip(names).filter(|(route, _)| hosts.contains_key(&route.host));
-    for (name, route) in BTreeMap::from_iter(shared.map(|(route, name)| (name, route))) {
+    for (name, route) in shared.map(|(route, name)| (name, route)).into_iter().collect::<BTreeMap<_, _>>() {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
         labels.entry(label.clone()).and_modify(|texts| {
-            *texts = Vec::from_iter(texts.split(',').map(|text| with_own_host(text.trim(), hosts))).join(",");
+            *texts = texts.split(',').map(|text| with_own_host(text.trim(), hosts)).collect::<Vec<_>>().join(",");
         });
         labels.entry(format!("{label}.redirect-to")).and_modify(|url| *url = with_own_host(url, hosts));
         // That certificate is for production's host.
@@ -219,7 +227,8 @@ fn with_own_host(text: &str, hosts: &BTreeMap<String, String>) -> String {
 
 /// Returns whether there was any. A proxy's labels work together, so they all stay if one of them is the environment's.
 fn drop_labels(labels: &mut Labels, shared: &Labels) -> bool {
-    let (before, is_of_proxy) = (labels.len(), |key: &str| OF_PROXIES.iter().any(|start| key.starts_with(start)));
+    let before = labels.len();
+    let is_of_proxy = |key: &str| OF_PROXIES.iter().any(|start| key.starts_with(start));
     let has_own = labels.iter().any(|(key, value)| is_of_proxy(key) && shared.get(key) != Some(value));
     labels.retain(|key, value| {
         let is_fixed = key == CONTAINER_NAME_LABEL || (is_of_proxy(key) && !has_own);
@@ -237,7 +246,9 @@ fn replace_path(mount: &mut Mount, written: &[&Path], scope: &Scope<'_>) -> Opti
         return None;
     }
     let labels = [(STACK_LABEL.to_owned(), scope.stack.to_owned())].into();
-    (mount.kind, mount.source, mount.bind) = (MountKind::Volume, format!("{}_{}", scope.stack, slug(&path)), None);
+    mount.kind = MountKind::Volume;
+    mount.source = format!("{}_{}", scope.stack, slug(&path));
+    mount.bind = None;
     mount.volume = Some(VolumeOptions { labels, ..VolumeOptions::default() });
     Some(path)
 }

@@ -36,7 +36,8 @@ fn options(environment: Option<&str>, has_override: bool) -> Options {
 
 fn staging(files: &[(&str, &str)], own: Option<&str>) -> Result<Stack, Problems> {
     let production = [(".env", "PASSWORD=of-production"), ("key", "of-production")];
-    let inputs = Vec::from_iter([("compose.yml", SHOP)].into_iter().chain(own.map(|own| ("compose.staging.yml", own))));
+    let inputs: Vec<_> =
+        [("compose.yml", SHOP)].into_iter().chain(own.map(|own| ("compose.staging.yml", own))).collect();
     fake::read(&inputs, &options(Some("staging"), own.is_some()), &FakeDisk::with(&[&production, files].concat()))
 }
 
@@ -70,7 +71,8 @@ fn no_mount_shows_production_s_values_or_data() {
       reader: {image: x, volumes: [/srv/both:/both:ro, /srv/fonts:/fonts:ro]}";
     let disk = FakeDisk::with(&[(".env", "A=1"), (".env.staging", "A=2")]);
     let stack = fake::read(&[("compose.yml", file)], &options(Some("staging"), false), &disk).unwrap();
-    let sources = Vec::from_iter(stack.parts.services.iter().flat_map(|one| one.spec.mounts()).map(|one| &*one.source));
+    let sources: Vec<_> =
+        stack.parts.services.iter().flat_map(|one| one.spec.mounts()).map(|one| &*one.source).collect();
     assert!(sources[0].starts_with("demo-staging_"), "{sources:?}");
     assert_eq!(sources[1..], ["/project/.env.staging", sources[0], "/srv/fonts"]);
 }
@@ -128,7 +130,7 @@ proptest! {
             let suffix = environment.map(|name| format!(".{name}")).unwrap_or_default();
             let disk = FakeDisk::with(&[(&format!(".env{suffix}"), "PASSWORD=x"), (&format!("key{suffix}"), "x")]);
             let wanted = Wanted::from(&fake::read(&[("compose.yml", SHOP)], &options(environment, false), &disk).unwrap());
-            let mut all = Vec::from_iter(wanted.networks.keys().chain(&wanted.external_networks).cloned());
+            let mut all: Vec<_> = wanted.networks.keys().chain(&wanted.external_networks).cloned().collect();
             all.extend(wanted.files.iter().map(|file| file.name.clone()));
             for (name, spec) in &wanted.services {
                 all.extend(spec.routes().iter().map(|route| route.host.clone()).chain([name.clone()]));
@@ -144,7 +146,8 @@ proptest! {
     #[test]
     fn the_kept_lines_of_any_file_have_its_used_values(text in "([AB#]?[= ]?['\"]?[a-z\n]{0,3}['\"]?\r?\n?){0,6}") {
         let read = |text: &str| {
-            let (mut all, mut problems) = (Default::default(), Problems::new());
+            let mut all = Default::default();
+let mut problems = Problems::new();
             super::dotenv::read(Default::default(), text, &Default::default(), &mut all, &mut problems);
             (problems.count() == 0).then_some(all)
         };

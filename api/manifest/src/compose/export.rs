@@ -327,7 +327,8 @@ impl Writer<'_> {
     }
 
     fn mounts(&mut self, container: &mut Value, out: &mut Value) {
-        let (mut mounts, mut in_memory) = (Vec::new(), Vec::new());
+        let mut mounts = Vec::new();
+        let mut in_memory = Vec::new();
         for (target, mut mount) in take(container, "Mounts").as_ref().map(members).into_iter().flatten() {
             drop(take(&mut mount, "Target"));
             if let Some(options) = task_memory(&mount).or_else(|| tmpfs_options(&mount)) {

@@ -160,9 +160,12 @@ impl std::fmt::Debug for Source {
 fn read_declared(kind: FileKind, entry: &Entry, scope: &Scope<'_>, problems: &mut Problems) -> Declared {
     let word = kind.word();
     let mut labels = Labels::from([(STACK_LABEL.to_owned(), scope.stack.to_owned())]);
-    let (mut name, mut template_driver, mut sources) = (None, None, Vec::new());
+    let mut name = None;
+    let mut template_driver = None;
+    let mut sources = Vec::new();
     for field in entries(&entry.value, "a secret or config", problems) {
-        let (value, location) = (&field.value, field.value.location);
+        let value = &field.value;
+        let location = field.value.location;
         match field.key.as_str() {
             "file" => {
                 let path = scope.options.directory.join(text(value, "file", problems));
@@ -229,7 +232,9 @@ fn content(
     scope: &Scope<'_>,
     problems: &mut Problems,
 ) -> Option<Content> {
-    let (word, limit, key) = (file.kind.word(), file.kind.limit(), &file.key);
+    let word = file.kind.word();
+    let limit = file.kind.limit();
+    let key = &file.key;
     let (content, location) = match source {
         Source::External => return None,
         Source::Content(text, location) => (text.into_bytes(), location),

@@ -135,7 +135,8 @@ fn substitute<'a>(
     left: &mut usize,
     depth: usize,
 ) -> Result<String, Failure> {
-    let (mut out, mut rest) = (String::new(), text);
+    let mut out = String::new();
+    let mut rest = text;
     if depth > MAX_DEPTH {
         return Err(Failure::Form(format!("a word nested more than {MAX_DEPTH} times")));
     }
@@ -191,7 +192,8 @@ fn closing(text: &str, left: &mut usize) -> Result<Option<usize>, Failure> {
 }
 
 fn closing_of(text: &str, opens: impl Fn(char) -> bool) -> Option<usize> {
-    let (mut depth, mut previous) = (0usize, ' ');
+    let mut depth = 0usize;
+    let mut previous = ' ';
     for (at, c) in text.char_indices() {
         match c {
             '{' if opens(previous) => depth += 1,

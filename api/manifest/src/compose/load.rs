@@ -159,7 +159,8 @@ impl<'a> Loader<'a> {
         let is_cloned = self.options.earlier_dotenv.is_some();
         let others = |given: &Variables| {
             let differ = stored.iter().filter(|(name, value)| given.get(*name).is_some_and(|own| own != *value));
-            Some(listed(&Vec::from_iter(differ.map(|(name, _)| name.clone())), "and")).filter(|names| !names.is_empty())
+            Some(listed(&differ.map(|(name, _)| name.clone()).into_iter().collect::<Vec<_>>(), "and"))
+                .filter(|names| !names.is_empty())
         };
         if let (Some(names), false) = (others(&variables), is_cloned) {
             let text = format!("the stored value of {names} wins over the file's; `skep env unset` removes it");
@@ -243,7 +244,9 @@ impl<'a> Loader<'a> {
     }
 
     fn included(&mut self, item: &Rc<Node>, project: &Path, outer: &Variables) -> Option<Rc<Node>> {
-        let (mut files, mut directory, mut env_files) = (Vec::new(), None, None);
+        let mut files = Vec::new();
+        let mut directory = None;
+        let mut env_files = None;
         if let Value::Mapping(_) = item.value {
             for field in entries(item, "an entry of include", self.problems) {
                 match field.key.as_str() {
@@ -404,7 +407,8 @@ impl<'a> Loader<'a> {
     ) -> Rc<Node> {
         let Some(extends) = service.get("extends").cloned() else { return service.clone() };
         let own = without(service, "extends");
-        let (mut name, mut other) = (String::new(), None);
+        let mut name = String::new();
+        let mut other = None;
         if let Value::Mapping(_) = extends.value {
             for field in entries(&extends, "extends", self.problems) {
                 match field.key.as_str() {

@@ -208,7 +208,9 @@ fn port_key(node: &Node) -> Option<String> {
     let text = node.as_text()?;
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let mut parts = ports.rsplitn(3, ':');
-    let (target, published, ip) = (parts.next()?, parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+    let target = parts.next()?;
+    let published = parts.next().unwrap_or("");
+    let ip = parts.next().unwrap_or("");
     Some(format!("{ip}:{published}:{target}/{protocol}"))
 }
 

@@ -72,7 +72,8 @@ impl Networks {
         field: &Entry,
         problems: &mut Problems,
     ) -> Option<(String, String)> {
-        let (value, is_v4) = (&field.value, field.key == "ipv4_address");
+        let value = &field.value;
+        let is_v4 = field.key == "ipv4_address";
         if value.is_null() || value.as_text() == Some("") {
             return None;
         }
@@ -121,12 +122,14 @@ fn empty(name: &str, stack: &str) -> NetworkSpec {
 
 /// Reads `networks`.
 pub fn read_networks(declared: &[Entry], scope: &Scope<'_>, problems: &mut Problems) -> Networks {
-    let (stack, is_swarm) = (scope.stack, scope.options.is_swarm);
+    let stack = scope.stack;
+    let is_swarm = scope.options.is_swarm;
     let mut networks = Networks::default();
     for entry in declared {
         let own_name = service_name(stack, &entry.key);
         let mut spec = empty(&own_name, stack);
-        let (mut external, mut ipam_location) = (false, entry.location);
+        let mut external = false;
+        let mut ipam_location = entry.location;
         for field in entries(&entry.value, "a network", problems) {
             let value = &field.value;
             match field.key.as_str() {
@@ -289,7 +292,9 @@ pub fn declared(volumes: BTreeMap<String, Volume>, services: &[StackService]) ->
 pub fn read_volumes(declared: &[Entry], stack: &str, problems: &mut Problems) -> BTreeMap<String, Volume> {
     let mut volumes = BTreeMap::new();
     for entry in declared {
-        let (mut name, mut external, mut driver) = (None, false, Driver::default());
+        let mut name = None;
+        let mut external = false;
+        let mut driver = Driver::default();
         let mut labels = BTreeMap::from([(STACK_LABEL.to_owned(), stack.to_owned())]);
         for field in entries(&entry.value, "a volume", problems) {
             let value = &field.value;

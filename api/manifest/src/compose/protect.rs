@@ -8,7 +8,7 @@ use crate::yaml::{Node, Value};
 
 /// `None` for a list or a mapping with no key like an option: files may have an anchor under this name.
 pub fn read(node: &Node, problems: &mut Problems) -> Option<Policy> {
-    let known = Vec::from_iter(OPTIONS.iter().map(|(option, _)| *option).chain(["exclude", "live"]));
+    let known: Vec<_> = OPTIONS.iter().map(|(option, _)| *option).chain(["exclude", "live"]).collect();
     if node.as_text().is_some() {
         return Some(Policy { is_on: boolean(node, "x-protect", problems), ..Policy::default() });
     }

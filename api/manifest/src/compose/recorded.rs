@@ -150,7 +150,8 @@ fn an_exported_stack_applies_to_no_changes() {
 fn a_built_image_is_exported_by_the_name_in_its_label() {
     let stack = fake::read(&[("f.yml", "services: {web: {build: .}}")], &fake::options(), &disk()).unwrap();
     let wanted = Wanted::from(&stack);
-    let (mut services, networks) = (wanted.services.to_json(), wanted.networks.to_json());
+    let mut services = wanted.services.to_json();
+    let networks = wanted.networks.to_json();
     let pinned = format!("demo-web@sha256:{}", "0".repeat(64));
     services.get_mut("demo_web").unwrap()["TaskTemplate"]["ContainerSpec"]["Image"] = json!(pinned);
     let text = export(&Export { stack: "demo", services, networks, ..Export::default() }).unwrap();

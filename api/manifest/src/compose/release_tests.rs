@@ -44,7 +44,7 @@ fn steps_are_read_from_pre_start_and_from_x_pre_deploy() {
     let first =
         "{image: busybox, command: [chown, -R, '1000', /d], user: root, environment: {A: b}, per_replica: false}";
     let spec = read("web", &format!("x-pre-deploy: {{command: ./migrate 'to head'}}, pre_start: [{first}]"), false);
-    let words = |words: &[&str]| Vec::from_iter(words.iter().map(|word| (*word).to_owned()));
+    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let expected = [
         PreDeployStep {
             args: words(&["chown", "-R", "1000", "/d"]),

@@ -105,7 +105,8 @@ impl<'a> Reader<'a> {
     }
 
     fn field(&mut self, field: &Entry, networks: &mut Networks, files: &mut Files, problems: &mut Problems) {
-        let (value, container) = (&field.value, &mut self.container);
+        let value = &field.value;
+        let container = &mut self.container;
         // An empty variable counts as absent where empty values are invalid.
         if value.as_text() == Some("") && keys::NEVER_EMPTY.contains(&field.key.as_str()) {
             return;
@@ -188,7 +189,9 @@ impl<'a> Reader<'a> {
 
     /// Keys for a single host, and keys for privileges.
     fn plain_container_field(&mut self, field: &Entry, problems: &mut Problems) {
-        let (value, container, older) = (&field.value, &mut self.container, &mut self.older);
+        let value = &field.value;
+        let container = &mut self.container;
+        let older = &mut self.older;
         let is_swarm = self.names.scope.options.is_swarm;
         match field.key.as_str() {
             key if !is_swarm && host_options::KEYS.contains(&key) => host_options::read(field, container, problems),
@@ -262,7 +265,9 @@ impl<'a> Reader<'a> {
                 if of(keys::REFUSED).is_some() && is_default(value) {
                     return;
                 }
-                if let Some(advice) = of(keys::HARMLESS).filter(|_| !is_swarm) {
+                if let Some(advice) = of(keys::HARMLESS)
+                    && !is_swarm
+                {
                     problems.warn(field.location, format!("{key}: {advice}"));
                 } else if let Some(advice) = of(keys::REFUSED) {
                     problems.add(field.location, format!("{key}: {advice}"));
@@ -316,7 +321,8 @@ impl<'a> Reader<'a> {
     }
 
     fn finish(mut self, networks: &mut Networks, problems: &mut Problems) -> StackService {
-        let (entry, names) = (self.entry, self.names);
+        let entry = self.entry;
+        let names = self.names;
         let key = &entry.key;
         if self.container.image.is_empty() {
             match self.build {
@@ -495,7 +501,8 @@ fn attachments(
     networks: &mut Networks,
     problems: &mut Problems,
 ) -> Vec<NetworkAttachmentSpec> {
-    let (stack, is_swarm) = (scope.stack, scope.options.is_swarm);
+    let stack = scope.stack;
+    let is_swarm = scope.options.is_swarm;
     let own = |target: String| {
         // The node's own networks have no aliases.
         let aliases =

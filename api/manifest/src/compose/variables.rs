@@ -120,7 +120,8 @@ pub(super) fn value_of(
 
 /// `services` belong to `declared`, by position.
 pub(super) fn used(declared: &[Entry], services: &[StackService], problems: &Problems) -> VariableUse {
-    let (mut used, references) = (VariableUse::default(), problems.references());
+    let mut used = VariableUse::default();
+    let references = problems.references();
     for found in references.values() {
         used.set.extend(found.set.iter().cloned());
         used.unset.extend(found.valueless.iter().map(|name| (name.clone(), [].into())));

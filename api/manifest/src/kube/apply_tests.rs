@@ -68,7 +68,8 @@ fn read(text: &str, cluster: &StackContext, earlier: &[Object]) -> Stack {
 }
 
 fn read_as(name: &str, text: &str, cluster: &StackContext, earlier: &[Object]) -> Stack {
-    let (options, disk) = (fake::options(), FakeDisk::default());
+    let options = fake::options();
+    let disk = FakeDisk::default();
     let input = Input { name: name.into(), text: text.into(), directory: "/project".into() };
     reader::open(&[input], &options, &disk).within(cluster.clone()).read(earlier).unwrap_or_else(|why| panic!("{why}"))
 }
@@ -111,10 +112,10 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
         };
         let mut problems = crate::Problems::new();
         let nodes = crate::yaml::parse(problems.file("", &text), &text, &mut problems);
-        let objects = Vec::from_iter(nodes.into_iter().filter(|node| !node.is_null()).flat_map(items).map(in_stack));
+        let objects: Vec<_> = nodes.into_iter().filter(|node| !node.is_null()).flat_map(items).map(in_stack).collect();
         let known = ClusterContext { subnet: cluster.subnet, ..ClusterContext::default() };
-        let stored = super::objects::read_with("demo", &Vec::from_iter(&objects), known);
-        let files = Vec::from_iter(objects.iter().map(Value::to_string)).join("\n---\n");
+        let stored = super::objects::read_with("demo", &objects.iter().collect::<Vec<_>>(), known);
+        let files = objects.iter().map(Value::to_string).collect::<Vec<_>>().join("\n---\n");
         let applied = read(&files, &cluster, &[]);
         assert_eq!(applied.parts.services.len(), stored.parts.services.len());
         for (applied, stored) in applied.parts.services.iter().zip(&stored.parts.services) {
@@ -130,7 +131,8 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
             // And in that a failure ends the rollout of an apply.
             let mut stored = stored.whole_spec();
             if let Some(pace) = stored.order.as_mut().and_then(|order| order.pace.as_mut()) {
-                (pace.deadline, pace.waits_out_failures) = (None, false);
+                pace.deadline = None;
+                pace.waits_out_failures = false;
             }
             assert_eq!(spec, stored);
         }
@@ -143,8 +145,8 @@ fn values_of_secrets_are_neither_in_the_spec_nor_in_the_revision() {
     let stored = serde_json::to_string(&WantedJson(Wanted::from(&stack))).unwrap();
     assert!(!stored.contains("4711") && !stored.contains("hunter2"), "{stored}");
     let container = &stack.parts.services[0].spec.task.containers[0];
-    let secrets = Vec::from_iter(container.secrets.iter().map(|secret| &*secret.name));
-    let configs = Vec::from_iter(container.configs.iter().map(|config| &*config.name));
+    let secrets: Vec<_> = container.secrets.iter().map(|secret| &*secret.name).collect();
+    let configs: Vec<_> = container.configs.iter().map(|config| &*config.name).collect();
     assert_eq!((secrets, configs), (vec!["demo_site.PIN"], vec!["demo_site.COLOUR", "demo_site.index.html"]));
     assert_eq!(stack.warnings, [""; 0]);
 }
@@ -193,7 +195,8 @@ fn a_config_map_of_a_later_file_is_rolled_out_and_the_pod_keeps_its_address() {
     let later = "{apiVersion: v1, kind: ConfigMap, metadata: {name: site}, data: {index.html: two, COLOUR: red}}";
     let stack = read_as("site.yml", later, &cluster, &observed.last.as_ref().unwrap().objects);
     let (_, after) = apply(&stack, observed.clone(), &["demo_site.index.html"]);
-    let (mut before, after) = (web(&observed).task, web(&after).task);
+    let mut before = web(&observed).task;
+    let after = web(&after).task;
     assert_eq!(after.networks[0].target, POD_NETWORK);
     before.containers[0].configs[1].name = "demo_site.index.html-2".into();
     before.containers[0].env.sort();

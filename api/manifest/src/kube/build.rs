@@ -233,8 +233,9 @@ impl Build<'_> {
 
     /// Adds what annotations, routes and autoscalers say.
     fn complete(&self, spec: &mut ServiceSpec, routes: Labels, context: &Context<'_>, problems: &mut Problems) {
-        let (workload, known) = (context.workload, &self.objects.known);
-        let networks = Vec::from_iter(spec.task.networks.iter().map(|network| network.target.clone()));
+        let workload = context.workload;
+        let known = &self.objects.known;
+        let networks: Vec<_> = spec.task.networks.iter().map(|network| network.target.clone()).collect();
         workload.meta.change(spec, problems);
         if context.attaches_data() {
             // The first one has the pod's address.
@@ -254,7 +255,8 @@ impl Build<'_> {
             if let Some(pace) = &mut order.pace
                 && !known.is_api
             {
-                (pace.deadline, pace.waits_out_failures) = (None, false);
+                pace.deadline = None;
+                pace.waits_out_failures = false;
             }
         }
         for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
@@ -267,7 +269,9 @@ impl Build<'_> {
 
     /// The workload's order, if the cluster keeps to it.
     fn order(context: &Context<'_>, has_order: bool, problems: &mut Problems) -> Order {
-        let (workload, meta, has_details) = (context.workload, context.owner, context.has_details());
+        let workload = context.workload;
+        let meta = context.owner;
+        let has_details = context.has_details();
         if has_order && !meta.is_docker() {
             let failures = workload.attempts.filter(|_| has_details && workload.mode.is_job());
             return Order { failures, ..workload.order };
@@ -302,7 +306,8 @@ impl Build<'_> {
 /// No Service reaches pods on the node's network that have no relay. Their endpoints are listed all the same.
 fn unreached<'a>(services: &[&Service], workload: &Meta, problems: &mut Problems) -> Vec<&'a Service> {
     for Service { meta, .. } in services {
-        let (service, pods) = (&meta.name, &workload.name);
+        let service = &meta.name;
+        let pods = &workload.name;
         let text =
             format!("the Service {service} sends no connections to {pods}, which has hostNetwork: {NEEDS_RELAY}");
         problems.warn(meta.location, text);
@@ -329,7 +334,8 @@ fn endpoint_and_names(
     (pod, has_details): (&Pod, bool),
     problems: &mut Problems,
 ) -> (EndpointSpec, Names) {
-    let (mut names, mut endpoint) = (Names::default(), EndpointSpec::default());
+    let mut names = Names::default();
+    let mut endpoint = EndpointSpec::default();
     let has_address = services.iter().any(|service| service.service_type != ServiceType::Headless);
     let is_headless = !services.is_empty() && !has_address;
     let is_docker = workload.meta.is_docker();

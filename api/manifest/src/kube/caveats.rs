@@ -32,7 +32,8 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
         return;
     }
     let all = objects.workloads.iter().zip(services).zip(pods);
-    let all = Vec::from_iter(all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }));
+    let all: Vec<_> =
+        all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }).into_iter().collect();
     for built in &all {
         built.warn_of_downtime(problems);
         built.warn_of_ports_past_policies(problems);
@@ -80,7 +81,7 @@ pub fn warn_of_new_labels(before: &Objects, objects: &Objects, problems: &mut Pr
 
 /// The address of a Service translates each port in one way.
 fn warn_of_named_ports(service: &Service, all: &[Built<'_>], problems: &mut Problems) {
-    let selected = Vec::from_iter(all.iter().filter(|built| built.is_behind(service)));
+    let selected: Vec<_> = all.iter().filter(|built| built.is_behind(service)).collect();
     for port in &service.ports {
         let mut targets = selected
             .iter()
@@ -169,7 +170,7 @@ impl Built<'_> {
 
     /// A connection to a published port of another node has the address of the client's node, which no policy refuses.
     fn warn_of_ports_past_policies(&self, problems: &mut Problems) {
-        let policies = Vec::from_iter(self.policies().filter(|(_, policy)| policy.ingress.is_some()));
+        let policies: Vec<_> = self.policies().filter(|(_, policy)| policy.ingress.is_some()).into_iter().collect();
         if policies.is_empty() {
             return;
         }

@@ -94,7 +94,7 @@ impl Objects {
             Some((ordinal, self.generation_of(stack, &set.namespace, claim))).filter(|(_, number)| *number > 1)
         });
         let first = format!("{}-{}-{{{{.Task.Ordinal}}}}", cluster_name(stack, &set.namespace, template), set.name);
-        BTreeMap::from_iter(later).into_iter().fold(first, |name, (ordinal, generation)| {
+        later.into_iter().collect::<BTreeMap<_, _>>().into_iter().fold(first, |name, (ordinal, generation)| {
             name + &format!("{{{{if eq .Task.Ordinal \"{ordinal}\"}}}}.{generation}{{{{end}}}}")
         })
     }

@@ -71,7 +71,7 @@ pub fn read(
         .has_pod_network()
         .then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods, frontends));
     if !objects.policies.is_empty() {
-        let nodes = Vec::from_iter(earlier.iter().map(|object| of_json(&object.document, SourceLocation::default())));
+        let nodes: Vec<_> = earlier.iter().map(|object| of_json(&object.document, SourceLocation::default())).collect();
         let before = objects_of(nodes.iter(), cluster, &mut Problems::new());
         super::caveats::warn_of_new_labels(&before, &objects, problems);
     }
@@ -176,7 +176,8 @@ fn follower(now: StackService, whole: &Parts, before: &Parts) -> Option<Follower
     let contents = |parts: &Parts, spec: &ServiceSpec| -> Vec<Option<Content>> {
         references(spec).map(|(kind, name)| find(parts, kind, name).and_then(|file| file.content.clone())).collect()
     };
-    let (before_spec, now_spec) = (then.whole_spec(), now.whole_spec());
+    let before_spec = then.whole_spec();
+    let now_spec = now.whole_spec();
     let is_same = before_spec == now_spec && contents(before, &before_spec) == contents(whole, &now_spec);
     (!is_same).then_some(Follower { before: before_spec, now: now_spec })
 }
@@ -208,7 +209,9 @@ fn keep(given: &[Rc<Node>], others: &[&Object], whole: &Parts, scope: &Scope<'_>
         if object.document["kind"] == "Secret" {
             remove_content(&mut object, &shown, scope.stack);
         }
-        if let Some(spec) = node.get("spec").filter(|_| object.document.is_object()) {
+        if let Some(spec) = node.get("spec")
+            && object.document.is_object()
+        {
             object.document["spec"] = to_typed_json("spec", spec);
         }
         object

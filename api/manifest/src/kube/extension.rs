@@ -147,14 +147,16 @@ mod tests {
 
     #[test]
     fn a_patch_has_only_the_differences() {
-        let (from, to) = (json!({"a": {"b": 1, "c": 2}, "d": [1]}), json!({"a": {"b": 1, "e": {}}, "d": [1]}));
+        let from = json!({"a": {"b": 1, "c": 2}, "d": [1]});
+        let to = json!({"a": {"b": 1, "e": {}}, "d": [1]});
         assert_eq!(difference(&from, &to), Some(json!({"a": {"c": null, "e": {}}})));
         assert_eq!(difference(&to, &to), None);
     }
 
     #[test]
     fn variables_without_a_value_are_written_as_lines() {
-        let (from, to) = (json!({"Env": {"A": "1"}}), json!({"Env": {"A": "1", "B": null}}));
+        let from = json!({"Env": {"A": "1"}});
+        let to = json!({"Env": {"A": "1", "B": null}});
         assert_eq!(difference(&from, &to), Some(json!({"Env": ["A=1", "B"]})));
     }
 

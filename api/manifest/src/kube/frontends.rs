@@ -70,16 +70,20 @@ pub fn holder(
     mut labels: Labels,
     takes: impl Fn(&PortConfig) -> bool,
 ) -> Option<StackService> {
-    let mut ports = Vec::from_iter(service.ports.iter().flat_map(|port| {
-        service.published(port).into_iter().map(|published| PortConfig {
-            name: port.name.clone(),
-            protocol: port.protocol,
-            target: port.port,
-            published,
-            mode: PublishMode::Ingress,
-            address: None,
+    let mut ports: Vec<_> = service
+        .ports
+        .iter()
+        .flat_map(|port| {
+            service.published(port).into_iter().map(|published| PortConfig {
+                name: port.name.clone(),
+                protocol: port.protocol,
+                target: port.port,
+                published,
+                mode: PublishMode::Ingress,
+                address: None,
+            })
         })
-    }));
+        .collect();
     ports.retain(takes);
     if ports.is_empty() && labels.is_empty() {
         return None;

@@ -148,7 +148,8 @@ impl Objects {
         }
         let Some(present) = known.present.get(&service_name(stack, &workload.meta)) else { return for_new_pods };
         let problems = |model| {
-            let (context, mut problems) = (Context::new(self, stack, workload, model), Problems::default());
+            let context = Context::new(self, stack, workload, model);
+            let mut problems = Problems::default();
             pod::read(&workload.template, &context, &mut Uses::default(), &mut problems);
             problems.count()
         };

@@ -65,8 +65,8 @@ pub fn applied(
 ) -> BTreeMap<String, AppliedPods> {
     let mut all: BTreeMap<String, AppliedPods> = BTreeMap::new();
     let mut of_docker_model = Vec::new();
-    let mut needed =
-        Vec::from_iter(objects.policies.iter().map(|(meta, _)| objects.namespace_of(stack, &meta.namespace)));
+    let mut needed: Vec<_> =
+        objects.policies.iter().map(|(meta, _)| objects.namespace_of(stack, &meta.namespace)).collect();
     for ((workload, service), pods) in objects.workloads.iter().zip(services).zip(pods) {
         let name = objects.namespace_of(stack, &workload.meta.namespace);
         match PodDetails::of_task(&service.spec.task) {
@@ -96,12 +96,14 @@ pub fn applied(
         };
         // These stay names of the workloads' own addresses, which take all ports.
         let is_alias = of_docker_model.iter().any(selects) || (needs_address && own.ports.is_empty());
-        if let Some(applied) = all.get_mut(&objects.namespace_of(stack, &own.meta.namespace)).filter(|_| !is_alias) {
+        if let Some(applied) = all.get_mut(&objects.namespace_of(stack, &own.meta.namespace))
+            && !is_alias
+        {
             // Services of several namespaces may have one name.
             let is_here =
                 |frontend: &&Frontend| applied.workloads.iter().any(|workload| workload.service == frontend.owner);
-            let mut frontends =
-                Vec::from_iter(frontends.get(&own.meta.name).into_iter().flatten().filter(is_here).cloned());
+            let mut frontends: Vec<_> =
+                frontends.get(&own.meta.name).into_iter().flatten().filter(is_here).cloned().collect();
             frontends.sort_by_cached_key(|frontend| serde_json::to_string(frontend).unwrap_or_default());
             applied.services.push(AppliedService { service: KubeService { frontends, ..service(own) }, needs_address });
         }

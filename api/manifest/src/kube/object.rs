@@ -80,7 +80,8 @@ impl Objects {
 
     fn read_one(&mut self, node: &Rc<Node>, depth: usize, problems: &mut Problems) {
         let word = |key: &str| node.get(key).and_then(|value| value.as_text()).unwrap_or_default().to_owned();
-        let (version, kind) = (word("apiVersion"), word("kind"));
+        let version = word("apiVersion");
+        let kind = word("kind");
         if kind == "List" && depth == 0 {
             for field in entries(node, "a List", problems).iter().filter(|field| field.key == "items") {
                 for item in items(&field.value, "items", problems) {

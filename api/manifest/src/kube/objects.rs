@@ -68,7 +68,7 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         super::ports::settle(&mut parts.services, &found.known);
     }
     let mut frontends = frontends.settled(&parts.services);
-    let mut services = Vec::from_iter(found.services.iter().map(super::namespace::service));
+    let mut services: Vec<_> = found.services.iter().map(super::namespace::service).collect();
     services.iter_mut().for_each(|service| service.frontends = frontends.remove(&service.name).unwrap_or_default());
     check::stack(&parts, &mut problems);
     let position = |location: SourceLocation| location.file.position();
@@ -108,7 +108,8 @@ fn is_for_api(path: &str, key: &str, is_job: bool) -> bool {
 fn to_node(value: &Value, (file, is_job): (FileId, bool), path: &mut String, fields: &mut Vec<String>) -> Rc<Node> {
     let location = SourceLocation { file, line: fields.len(), column: 1 };
     fields.push(path.clone());
-    let (length, here) = (path.len(), path.clone());
+    let length = path.len();
+    let here = path.clone();
     let mut below = |step: &str, value: &Value| {
         path.push_str(step);
         let node = to_node(value, (file, is_job), path, fields);

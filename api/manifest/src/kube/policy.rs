@@ -15,7 +15,9 @@ const MAX_PAIRS: usize = 4096;
 
 pub fn read(node: &Node, problems: &mut Problems) -> Policy {
     let mut policy = Policy::default();
-    let (mut ingress, mut egress, mut types) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ingress = Vec::new();
+    let mut egress = Vec::new();
+    let mut types = Vec::new();
     for field in node.get("spec").map(|spec| entries(spec, "a NetworkPolicy", problems)).unwrap_or_default() {
         let value = &field.value;
         match field.key.as_str() {
@@ -60,7 +62,9 @@ fn rules(node: &Node, peers: &str, problems: &mut Problems) -> Vec<PolicyRule> {
 }
 
 fn peer(node: &Node, problems: &mut Problems) -> Option<PolicyPeer> {
-    let (mut namespaces, mut pods, mut range) = (None, None, None);
+    let mut namespaces = None;
+    let mut pods = None;
+    let mut range = None;
     for field in entries(node, "a peer", problems) {
         match field.key.as_str() {
             "namespaceSelector" => namespaces = Some(selector::read(&field.value, problems)),
@@ -85,7 +89,8 @@ fn block(node: &Node, problems: &mut Problems) -> Option<PolicyPeer> {
         problems.add(node.location, "an ipBlock needs a cidr");
         return None;
     };
-    let (range, mut except) = (subnet(range, problems)?, Vec::new());
+    let range = subnet(range, problems)?;
+    let mut except = Vec::new();
     for item in node.get("except").map(|list| items(list, "except", problems)).unwrap_or_default() {
         let hole = subnet(item, problems)?;
         if !range.contains(&hole) || hole.prefix_len() == range.prefix_len() {

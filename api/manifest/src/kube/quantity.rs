@@ -27,7 +27,8 @@ pub fn canonical(value: &Value) -> Option<String> {
     let reduced = |mut number: i128, base: i128, steps: usize| {
         let mut step = 0;
         while number % base == 0 && step + 1 < steps {
-            (number, step) = (number / base, step + 1);
+            number = number / base;
+            step = step + 1;
         }
         (number, step)
     };
@@ -63,7 +64,8 @@ fn read(value: &Value) -> Option<(i128, Format)> {
         (None, Some(step)) => (1 << (10 * step), 0, Format::Binary),
         (None, None) => (1, suffix.strip_prefix(['e', 'E'])?.parse::<i16>().ok()?.into(), Format::Exponent),
     };
-    let (scaled, shift) = (mantissa.checked_mul(factor)?, exponent + 9 - i32::try_from(fraction.len()).ok()?);
+    let scaled = mantissa.checked_mul(factor)?;
+    let shift = exponent + 9 - i32::try_from(fraction.len()).ok()?;
     let power = 10_i128.checked_pow(shift.unsigned_abs())?;
     let amount = if shift >= 0 { scaled.checked_mul(power)? } else { scaled / power + i128::from(scaled % power != 0) };
     Some((sign * amount, format))
@@ -81,7 +83,7 @@ mod tests {
         let written =
             json!([0.5, 1, "1000m", "1.5Gi", "1024Mi", "0.5Ki", "1000M", "12e6", "100e-3", ".1", "-2k", "0Gi"]);
         let shown = ["500m", "1", "1", "1536Mi", "1Gi", "512", "1G", "12e6", "100e-3", "100m", "-2k", "0"];
-        assert_eq!(Vec::from_iter(written.as_array().unwrap().iter().filter_map(canonical)), shown);
+        assert_eq!(written.as_array().unwrap().iter().filter_map(canonical).collect::<Vec<_>>(), shown);
         for wrong in ["1GB", "1gi", "1K", "", "1 Gi", "1.2.3", "1e", "1e99999", "--1"] {
             assert_eq!(canonical(&json!(wrong)), None, "{wrong}");
         }

@@ -25,7 +25,9 @@ pub fn read(node: &Node, problems: &mut Problems) -> Selector {
 }
 
 pub fn expression(node: &Node, problems: &mut Problems) -> Option<Requirement> {
-    let (mut key, mut operator, mut values) = (String::new(), String::new(), Vec::new());
+    let mut key = String::new();
+    let mut operator = String::new();
+    let mut values = Vec::new();
     for field in entries(node, "an expression", problems) {
         match field.key.as_str() {
             "key" => key = text(&field.value, "key", problems),

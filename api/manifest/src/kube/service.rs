@@ -123,7 +123,8 @@ pub fn read(node: &Node, meta: Meta, is_current: bool, problems: &mut Problems) 
         problems.add(service.meta.location, "the Service has no spec");
         return service;
     };
-    let (mut headless, mut kind) = (false, "ClusterIP".to_owned());
+    let mut headless = false;
+    let mut kind = "ClusterIP".to_owned();
     for field in entries(spec, "a Service", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -215,8 +216,11 @@ const UNREAD_PORT_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 fn port(node: &Node, problems: &mut Problems) -> Option<ServicePort> {
-    let (mut number, mut target, mut node_port) = (None, None, None);
-    let (mut name, mut protocol) = (String::new(), Protocol::Tcp);
+    let mut number = None;
+    let mut target = None;
+    let mut node_port = None;
+    let mut name = String::new();
+    let mut protocol = Protocol::Tcp;
     for field in entries(node, "a port of a Service", problems) {
         let value = &field.value;
         match field.key.as_str() {

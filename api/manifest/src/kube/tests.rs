@@ -226,7 +226,8 @@ fn nulls_and_zero_values_ask_for_nothing() {
         "loadBalancerIP: '', externalIPs: [], type: '', sessionAffinityConfig: {},",
         "nodePort: null, targetPort: 0,",
     ]);
-    let (zeros, plain) = (read(&zeros).unwrap(), read(&manifest([""; 6])).unwrap());
+    let zeros = read(&zeros).unwrap();
+    let plain = read(&manifest([""; 6])).unwrap();
     let spec = &zeros.parts.services[0].spec;
     assert_eq!((spec, zeros.warnings.len()), (&plain.parts.services[0].spec, plain.warnings.len()));
     assert_eq!(

@@ -37,7 +37,8 @@ impl Uses {
         problems: &mut Problems,
     ) {
         let pod::File { kind, of: (object, key), location, .. } = file;
-        let (kind, location) = (*kind, *location);
+        let kind = *kind;
+        let location = *location;
         if let Some(content) = &file.content
             && !check_size(kind, content, (object, key), location, problems)
         {
@@ -75,7 +76,8 @@ pub fn check_size(
     location: SourceLocation,
     problems: &mut Problems,
 ) -> bool {
-    let (length, limit) = (content.0.len(), kind.limit());
+    let length = content.0.len();
+    let limit = kind.limit();
     if length >= limit {
         let text = format!("{object}/{key} has {length} bytes: a {} has fewer than {limit}", kind.word());
         problems.add(location, text);

@@ -83,7 +83,9 @@ impl StoredState {
         let mut after: HashMap<String, bool> = after.into_iter().map(|task| (task.id, task.is_ready)).collect();
         let mut state = Self { nodes, ..Self::default() };
         for task in before {
-            state.alive.extend((!task.has_ended).then(|| task.id.clone()));
+            if !task.has_ended {
+                state.alive.push(task.id.clone());
+            }
             if after.remove(&task.id) == Some(true) && task.is_ready {
                 state.ready.entry(task.service.clone()).or_default().push(task);
             }
@@ -259,6 +261,6 @@ mod tests {
             ..Diagnosis::default()
         };
         drop_checks_of_reported_nodes(&mut all);
-        assert_eq!(Vec::from_iter(all.nodes.iter().map(|node| node.checks.len())), [1, 0]);
+        assert_eq!(all.nodes.iter().map(|node| node.checks.len()).collect::<Vec<_>>(), [1, 0]);
     }
 }

@@ -138,7 +138,7 @@ async fn current_findings(
 /// would blame the new ones. A finding says what to do.
 fn take_former(nodes: &mut Vec<NodeStatus>) -> HashSet<String> {
     let ready = nodes.iter().filter(|status| status.node.state == NodeState::Ready);
-    let ready = HashSet::<String>::from_iter(ready.map(|status| status.node.description.hostname.clone()));
+    let ready: HashSet<String> = ready.map(|status| status.node.description.hostname.clone()).into_iter().collect();
     let is_former = |NodeStatus { node, .. }: &mut NodeStatus| {
         node.state == NodeState::Down && ready.contains(&node.description.hostname)
     };
@@ -191,9 +191,9 @@ async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
 
 /// A manager that is not among the `stored` nodes is named by its address.
 fn known_members(managers: &[(NodeId, SocketAddr)], stored: &[Arc<Node>]) -> Vec<Member> {
-    let mut names = BTreeMap::from_iter(managers.iter().map(|(id, address)| (*id, address.ip().to_string())));
+    let mut names: BTreeMap<_, _> = managers.iter().map(|(id, address)| (*id, address.ip().to_string())).collect();
     names.extend(stored.iter().map(|node| (node.id, node.description.hostname.clone())));
-    let addresses = BTreeMap::from_iter(managers.iter().copied());
+    let addresses: BTreeMap<_, _> = managers.iter().copied().collect();
     let known =
         |(id, name): (NodeId, String)| Member { id: id.to_string(), name, manager: addresses.get(&id).copied() };
     names.into_iter().map(known).collect()
@@ -226,9 +226,9 @@ fn member(status: &NodeStatus) -> Member {
 async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, ControlError> {
     let services = control.state().services();
     let canaries = services.iter().filter_map(|service| Some((service.id, service.canary?.stable)));
-    let stable = BTreeMap::from_iter(canaries);
+    let stable: BTreeMap<_, _> = canaries.into_iter().collect();
     let down = control.state().nodes().into_iter().filter(|node| node.state == NodeState::Down);
-    let down = HashSet::<NodeId>::from_iter(down.map(|node| node.id));
+    let down: HashSet<NodeId> = down.map(|node| node.id).into_iter().collect();
     let stored = |view: &skep_backend::control::TaskView| {
         // Only the gateway sends requests to a canary.
         let stable = view.task.service.and_then(|id| stable.get(&id));
@@ -273,9 +273,9 @@ mod tests {
 
     #[test]
     fn a_node_alone_names_its_peers_by_host_name_or_address() {
-        let stored = Vec::from_iter(Sample::new(&["m1", "w1"]).nodes.into_iter().map(Arc::new));
+        let stored: Vec<_> = Sample::new(&["m1", "w1"]).nodes.into_iter().map(Arc::new).collect();
         let managers = [(stored[0].id, SocketAddr::from(([10, 0, 0, 1], 2377)))];
-        let names = |members: Vec<Member>| Vec::from_iter(members.into_iter().map(|member| member.name));
+        let names = |members: Vec<Member>| members.into_iter().map(|member| member.name).collect::<Vec<_>>();
         assert_eq!(names(known_members(&managers, &stored)), ["m1", "w1"]);
         assert_eq!(names(known_members(&managers, &[])), ["10.0.0.1"]);
     }

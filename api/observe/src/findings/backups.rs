@@ -39,7 +39,8 @@ struct Source<'a> {
 
 pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let Some(history) = &record.backups else { return Vec::new() };
-    let (volume, schedule) = (quote(record.name()), record.protection().schedule);
+    let volume = quote(record.name());
+    let schedule = record.protection().schedule;
     let source = Source {
         object: Object::Volume(record.name().to_owned()),
         name: format!("the volume {}", record.name()),
@@ -95,7 +96,8 @@ fn ended(overview: &Overview, record: &ClusterVolume, history: &BackupHistory) -
 }
 
 pub fn of_stack(overview: &Overview, exposure: &Exposure) -> Vec<Finding> {
-    let (stack, schedule) = (&exposure.stack, exposure.protection().unwrap_or_default().schedule);
+    let stack = &exposure.stack;
+    let schedule = exposure.protection().unwrap_or_default().schedule;
     let source = Source {
         object: Object::Stack(stack.clone()),
         name: format!("the stack {stack}"),
@@ -128,7 +130,8 @@ pub fn of_state(overview: &Overview) -> Vec<Finding> {
 impl Source<'_> {
     /// A failure and a delay are one finding, so that a webhook reports them once.
     fn missed(&self, overview: &Overview) -> Option<Finding> {
-        let (Self { name, history, .. }, now) = (self, overview.now);
+        let Self { name, history, .. } = self;
+        let now = overview.now;
         // A backup has the time of day of the node that made it.
         let last_at = history.last.as_ref().map(|last| last.at.after(overview.ahead));
         let failure = history.failure.as_ref().filter(|failure| failure.reason != CANCELLED);
@@ -200,7 +203,7 @@ impl Source<'_> {
 /// The longest time between two runs of a schedule, which is the same in all time zones.
 fn longest_interval(times: &Times) -> Option<Duration> {
     let has = |bits: u64, number: u64| bits >> number & 1 == 1;
-    let minutes = Vec::from_iter((0..24 * 60).filter(|at| has(times.hours, at / 60) && has(times.minutes, at % 60)));
+    let minutes: Vec<_> = (0..24 * 60).filter(|at| has(times.hours, at / 60) && has(times.minutes, at % 60)).collect();
     // Dates and days of the week repeat after 28 years. Without a rule for dates, two weeks have every interval.
     let has_all_dates = (1..=31).all(|day| has(times.days, day)) && (1..=12).all(|month| has(times.months, month));
     let months =
@@ -214,10 +217,11 @@ fn longest_interval(times: &Times) -> Option<Duration> {
         (1..=length).map(move |day| (month, day))
     });
     let due = (0..).zip(dates).filter(|(number, (month, day))| {
-        let (of_month, of_week) = (has(times.days, *day), has(times.weekdays, number % 7));
+        let of_month = has(times.days, *day);
+        let of_week = has(times.weekdays, number % 7);
         has(times.months, *month) && if times.either_day { of_month || of_week } else { of_month && of_week }
     });
-    let days = Vec::from_iter(due.map(|(number, _)| number));
+    let days: Vec<_> = due.map(|(number, _)| number).into_iter().collect();
     let longest = |all: &[u64]| all.array_windows().map(|[one, next]| next - one).max();
     let overnight = longest(&days)? * 24 * 60 + minutes.first()? - minutes.last()?;
     Some(Duration::from_secs(60 * overnight.max(longest(&minutes).unwrap_or(0))))

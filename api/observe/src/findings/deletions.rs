@@ -24,7 +24,8 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     let finding = |(finalizer, objects): (&str, Vec<(_, &Arc<Document>)>)| {
         let &(since, oldest) = objects.iter().min_by_key(|(since, _)| *since)?;
         let others = if objects.len() > 1 { format!(" and {} more", objects.len() - 1) } else { String::new() };
-        let (resource, name) = (oldest.resource(), oldest.name());
+        let resource = oldest.resource();
+        let name = oldest.name();
         let namespace = Some(oldest.namespace()).filter(|own| !own.is_empty()).map(|own| format!(" -n {}", quote(own)));
         let patch = format!(
             r#"kubectl patch {} {}{} --type merge -p '{{"metadata": {{"finalizers": null}}}}'"#,

@@ -30,7 +30,8 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     if overview.now.since(since) < GRACE && !service.is_paused() {
         return None;
     }
-    let (name, awaited) = (service.name(), waits_for(overview, service)?);
+    let name = service.name();
+    let awaited = waits_for(overview, service)?;
     let is_down = is_absent(overview, service);
     let (code, problem, cause) = if is_down || update.is_none() {
         (
@@ -173,7 +174,8 @@ mod tests {
     fn an_update_that_waits_is_a_warning_until_it_is_paused() {
         let mut world = world("migrate:service_completed_successfully", TaskState::Running);
         world.add_service("migrate", 1).task(1, "m1", TaskState::Running);
-        let (started_at, message) = (world.now, String::new());
+        let started_at = world.now;
+        let message = String::new();
         world.now.0 += 60_000;
         let problem = "The update of web waits for migrate, which has not completed";
         for (state, outcome) in [(UpdateState::Updating, Outcome::Warning), (UpdateState::Paused, Outcome::Failed)] {
@@ -190,7 +192,9 @@ mod tests {
             let mut world = world("db:service_started", TaskState::Ready);
             world.tasks.clear();
             world.now.0 += 60_000;
-            let (web, state, started_at) = (&mut world.services[0], UpdateState::Updating, world.now);
+            let web = &mut world.services[0];
+            let state = UpdateState::Updating;
+            let started_at = world.now;
             let mut spec = web.spec.clone();
             spec.mode = ServiceMode::Replicated { replicas };
             web.previous = Some(Box::new(PreviousSpec { spec, spec_version: 0 }));

@@ -11,7 +11,8 @@ use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     overview.documents.unreadable.iter().map(|(document, cause)| {
-        let (path, (effect, afterwards)) = (&document.path, consequences(document));
+        let path = &document.path;
+        let (effect, afterwards) = consequences(document);
         let (code, upgrade) = match cause {
             Cause::Damaged => (Code::DocumentDamaged, None),
             Cause::LaterVersion(_) => {
@@ -136,7 +137,7 @@ mod tests {
         let overview = world.overview();
         let found = find(&overview, &Outputs::new());
         assert_eq!(
-            Vec::from_iter(found.iter().map(|finding| (&*finding.problem, &*finding.advice[0].command))),
+            found.iter().map(|finding| (&*finding.problem, &*finding.advice[0].command)).collect::<Vec<_>>(),
             [
                 ("The stored document tokens.skep//ci has version 3, which only a later release can read", ""),
                 ("The stored document webhooks.skep//a b is damaged", "skep doctor --discard 'webhooks.skep//a b'"),
@@ -151,7 +152,8 @@ mod tests {
         store(&mut world, "settings.skep//kubernetes", "{}");
         let earlier = world.overview();
         let document = Arc::make_mut(&mut world.documents[0]);
-        (document.content, document.meta.version.0) = (SecretData::default(), 1);
+        document.content = SecretData::default();
+        document.meta.version.0 = 1;
         assert_eq!(
             Overview::after(Some(&earlier), &world.state(), &BTreeMap::new(), Audience::Admins)
                 .documents

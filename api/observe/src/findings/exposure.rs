@@ -70,14 +70,14 @@ pub fn cost_of_loss(overview: &Overview, node: &NodeOverview) -> Option<String> 
     for record in lone_volumes(overview).filter(|record| record.owner == node.node.id) {
         by_loss.entry(Exposed::default().loss_with_node(overview.now)).or_default().push(record.name().to_owned());
     }
-    let managers = Vec::from_iter(overview.nodes.iter().filter(|other| other.is_manager()));
+    let managers: Vec<_> = overview.nodes.iter().filter(|other| other.is_manager()).collect();
     let others = managers
         .iter()
         .filter(|other| other.node.id != node.node.id && other.manager.is_some_and(|manager| manager.reachable));
     let leader =
         (node.is_manager() && others.count() <= managers.len() / 2).then(|| "the managers' majority".to_owned());
-    let costs =
-        Vec::from_iter(by_loss.into_iter().map(|(loss, all)| format!("data of {} ({loss})", names(all))).chain(leader));
+    let costs: Vec<_> =
+        by_loss.into_iter().map(|(loss, all)| format!("data of {} ({loss})", names(all))).chain(leader).collect();
     (!costs.is_empty()).then(|| costs.join(", "))
 }
 
@@ -89,7 +89,8 @@ fn one_copy(exposure: &Exposure) -> Option<Finding> {
         .filter(|one| one.has_one_copy() && !one.is_declined && !(one.is_image && one.obstacle.is_none()));
     let place =
         |one: &Exposed| if one.node.is_empty() { one.name.clone() } else { format!("{} on {}", one.name, one.node) };
-    let (stack, lone) = (&exposure.stack, Vec::from_iter(lone.map(place)));
+    let stack = &exposure.stack;
+    let lone: Vec<_> = lone.map(place).into_iter().collect();
     (!lone.is_empty()).then(|| Finding {
         problem: format!("The stack {stack} has data with one copy: {}", names(lone)),
         cause: "It is lost with its server.".into(),
@@ -119,9 +120,10 @@ fn unsaved_objects(overview: &Overview, exposure: &Exposure) -> Option<Finding> 
 }
 
 fn waiting_restore(overview: &Overview, exposure: &Exposure) -> Option<Finding> {
-    let (stack, job) = (&exposure.stack, exposure.points.running()?);
+    let stack = &exposure.stack;
+    let job = exposure.points.running()?;
     let (Work::Restore(restore), Some(node)) = (&job.work, &job.lost_node) else { return None };
-    let paths = String::from_iter(restore.paths.iter().map(|path| format!(" --path {}", quote(path))));
+    let paths: String = restore.paths.iter().map(|path| format!(" --path {}", quote(path))).collect();
     let source = format!("--target {} --from {:.8}", quote(&restore.target), restore.point);
     let again = format!("skep stack restore {stack} {source}{paths} --node-is-off");
     Some(Finding {
@@ -182,8 +184,8 @@ fn incomplete(exposure: &Exposure) -> Option<Finding> {
         None => one.has_one_copy() && !one.is_declined && !one.is_image,
     };
     let explain = |one: &Exposed| one.explanation().unwrap_or_else(|| format!("{} has one copy", one.name));
-    let (stack, mut gaps) =
-        (&exposure.stack, Vec::from_iter(exposure.data.iter().filter(lacks).take(NAMED).map(explain)));
+    let stack = &exposure.stack;
+    let mut gaps: Vec<_> = exposure.data.iter().filter(lacks).take(NAMED).map(explain).collect();
     let mut advice = vec![Advice::command("See what a loss would cost", format!("skep stack protection {stack}"))];
     if !gaps.is_empty() {
         advice.push(Advice::text(
@@ -207,7 +209,7 @@ fn incomplete(exposure: &Exposure) -> Option<Finding> {
 /// The volumes with one copy whose services are of no stack.
 fn lone_volumes(overview: &Overview) -> impl Iterator<Item = &ClusterVolume> {
     let is_apart = |service: &&ServiceOverview| !service.service.spec.may_start_empty() && service.stack().is_empty();
-    let services = BTreeSet::from_iter(overview.services.iter().filter(is_apart).map(ServiceOverview::name));
+    let services: BTreeSet<_> = overview.services.iter().filter(is_apart).map(ServiceOverview::name).collect();
     overview.volumes.iter().map(|record| &**record).filter(move |record| {
         let has_data = |node: &NodeOverview| {
             node.is_ready()
@@ -224,7 +226,8 @@ fn lone_volumes(overview: &Overview) -> impl Iterator<Item = &ClusterVolume> {
 }
 
 fn lone_volume(record: &ClusterVolume) -> Finding {
-    let (name, node) = (record.name(), &record.owner_name);
+    let name = record.name();
+    let node = &record.owner_name;
     let set = |label: &str, value: &str| format!("skep volume set {} {label}={value}", quote(name));
     Finding {
         outcome: Outcome::Warning,

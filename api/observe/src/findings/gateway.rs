@@ -40,7 +40,8 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
 
 /// One for each service, and for each fault of a namespace's Ingresses: a thousand routes may lack the same Secret.
 fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
-    let (mut seen, documents) = (BTreeSet::new(), &overview.ingress_routes);
+    let mut seen = BTreeSet::new();
+    let documents = &overview.ingress_routes;
     // The path of a removed service is closed on purpose.
     overview.routes.iter().filter(|status| status.removed_service.is_empty()).filter_map(move |status| {
         let why = status.why_closed()?;
@@ -148,11 +149,13 @@ fn revocations(overview: &Overview) -> impl Iterator<Item = Finding> {
 }
 
 fn certificates(overview: &Overview) -> Vec<Finding> {
-    let (mut failing, mut found) = (overview.failing_certificates.clone(), Vec::new());
+    let mut failing = overview.failing_certificates.clone();
+    let mut found = Vec::new();
     for service in overview.services.iter().take_while(|_| !overview.failing_certificates.is_empty()) {
         for route in service.service.routes().iter().filter(|route| route.tls == Tls::Acme) {
             let Some((expires, failure)) = failing.remove(&route.host) else { continue };
-            let (host, hours) = (&route.host, expires.since(overview.now).as_secs() / 3600);
+            let host = &route.host;
+            let hours = expires.since(overview.now).as_secs() / 3600;
             let (outcome, problem) = match hours {
                 _ if expires <= overview.now => (Outcome::Failed, format!("{host} has no valid certificate")),
                 ..168 => {
@@ -216,7 +219,9 @@ mod tests {
 
     #[test]
     fn an_ingress_that_lacks_something_is_named_once() {
-        let (route, ingress, problem) = ("a.test/admin".into(), "shop/admin".into(), "there is no Secret users".into());
+        let route = "a.test/admin".into();
+        let ingress = "shop/admin".into();
+        let problem = "there is no Secret users".into();
         let status = RouteStatus { route, ingress, problem, ..RouteStatus::default() };
         let text = "The route a.test/admin answers 503: for the Ingress shop/admin, there is no Secret users";
         let other = RouteStatus { ingress: "shop/other".into(), ..status.clone() };

@@ -39,7 +39,7 @@ fn current(overview: &Overview, problem: &NodeProblem) -> Option<NodeProblem> {
         return Some(problem.clone());
     }
     let peers = problem.peers.iter().filter_map(|id| overview.node_of(*id));
-    let peers = Vec::from_iter(peers.filter(|peer| peer.is_ready() && !peer.node.is_shutting_down()));
+    let peers: Vec<_> = peers.filter(|peer| peer.is_ready() && !peer.node.is_shutting_down()).into_iter().collect();
     (!peers.is_empty())
         .then(|| NodeProblem { seen: format!("{} (to {})", problem.seen, list(&peers)), ..problem.clone() })
 }
@@ -166,7 +166,8 @@ mod tests {
     #[test]
     fn a_closed_tunnel_counts_only_while_its_other_end_is_ready() {
         let mut world = Sample::new(&["m1", "w1"]);
-        let (seen, peers) = ("closed".into(), vec![world.node("w1").id]);
+        let seen = "closed".into();
+        let peers = vec![world.node("w1").id];
         let problems = vec![NodeProblem { check: TUNNEL.into(), failed: true, seen, advice: String::new(), peers }];
         world.node("m1").description.health = Some(NodeHealth { problems, ..NodeHealth::default() });
         assert_eq!(find(&world.overview())[0].headline(), "Node m1, tunnel: closed (to w1) [NodeTunnelClosed]");

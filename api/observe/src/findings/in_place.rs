@@ -32,9 +32,13 @@ pub fn still_starting(service: &ServiceOverview, outputs: &Outputs) -> Option<Fi
     })?;
     let name = service.name();
     let mut advice = vec![Advice::logs(name)];
-    advice.extend((code == Code::ServiceUnhealthy).then(|| health_output(name)));
+    if code == Code::ServiceUnhealthy {
+        advice.push(health_output(name));
+    }
     let text = "If its log shows no work on its data, roll back to the previous version";
-    advice.extend(has_other_task_spec(service).then(|| Advice { text: text.into(), ..rollback(name) }));
+    if has_other_task_spec(service) {
+        advice.push(Advice { text: text.into(), ..rollback(name) });
+    }
     let fault = match code {
         Code::ServiceUnhealthy => "fails its health check".to_owned(),
         _ => format!("is still starting: {}", summary(task)),
@@ -51,7 +55,8 @@ pub fn still_starting(service: &ServiceOverview, outputs: &Outputs) -> Option<Fi
 }
 
 pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
-    let (task, name) = (failing_task(service)?, service.name());
+    let task = failing_task(service)?;
+    let name = service.name();
     let status = task.in_place()?;
     let (code, problem) = match &task.status.reason {
         Some(Reason::Unhealthy { .. }) => (Code::ServiceUnhealthy, format!("{name} fails its health check")),
@@ -61,7 +66,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         ),
         Some(_) => (Code::ServiceCannotStart, format!("{name} cannot start: {}", summary(task))),
     };
-    let mut advice = Vec::from_iter(has_other_task_spec(service).then(|| rollback(name)));
+    let mut advice: Vec<_> = has_other_task_spec(service).then(|| rollback(name)).into_iter().collect();
     if status.last_crash().is_some_and(|run| run.is_out_of_memory) {
         advice.push(more_memory(service));
     }

@@ -27,7 +27,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     for service in &overview.services {
         written_volumes(service).for_each(|name| services.entry(name).or_default().push(service));
     }
-    let named = BTreeMap::from_iter(overview.services.iter().map(|service| (service.name(), service)));
+    let named: BTreeMap<_, _> = overview.services.iter().map(|service| (service.name(), service)).collect();
     let of_volume = |(name, holders): (&str, Vec<&NodeOverview>)| {
         of_volume(&named, records.get(name)?, services.get(name).map_or(&[], Vec::as_slice), holders)
     };
@@ -52,7 +52,7 @@ fn of_volume(
     let is_applied = writers.values().any(|writer| writer.service.service.spec.storage.is_some());
     let is_global = services.iter().any(|service| service.service.spec.mode == ServiceMode::Global);
     let live = services.iter().flat_map(|service| service.tasks.iter()).filter(|task| is_live(task));
-    let in_use = BTreeSet::from_iter(live.filter_map(|task| task.node));
+    let in_use: BTreeSet<_> = live.filter_map(|task| task.node).collect();
     holders.retain(|holder| {
         let id = holder.node.id;
         let is_of_another_task = !is_applied && (is_global || in_use.contains(&id));
@@ -71,7 +71,7 @@ fn is_chosen(record: &ClusterVolume) -> bool {
 
 /// Returns, by the name of a volume, the ready nodes that have data under that name without a record.
 fn unrecorded_copies(overview: &Overview) -> BTreeMap<&str, Vec<&NodeOverview>> {
-    let recorded = BTreeSet::from_iter(overview.volumes.iter().map(|record| (record.name(), record.owner)));
+    let recorded: BTreeSet<_> = overview.volumes.iter().map(|record| (record.name(), record.owner)).collect();
     let mut holders: BTreeMap<&str, Vec<&NodeOverview>> = BTreeMap::new();
     for node in overview.nodes.iter().filter(|node| node.is_ready()) {
         let own = &node.node.description;
@@ -99,7 +99,7 @@ fn writers<'a>(
 
 /// Returns the nodes on which a task of one of these slots has ended, as far as the history of tasks goes.
 fn earlier_nodes<'a>(writers: &BTreeMap<(&'a str, u32), Writer<'a>>) -> BTreeMap<NodeId, Writer<'a>> {
-    let services = BTreeMap::from_iter(writers.iter().map(|((name, _), writer)| (*name, writer.service)));
+    let services: BTreeMap<_, _> = writers.iter().map(|((name, _), writer)| (*name, writer.service)).collect();
     let tasks = services.into_iter().flat_map(|(name, service)| service.tasks.iter().map(move |task| (name, task)));
     let ended = tasks.filter(|(_, task)| !is_live(task) && task.status.state != TaskState::Rejected);
     ended.filter_map(|(name, task)| Some((task.node?, *writers.get(&(name, task.slot))?))).collect()
@@ -118,8 +118,11 @@ fn writes(service: &ServiceOverview, volume: &str) -> bool {
 
 /// The advice offers the copy on `likeliest`, which is one of `holders`. `copies` is the number of recorded copies.
 fn finding(writer: Writer<'_>, holders: &[&NodeOverview], likeliest: &NodeOverview, copies: usize) -> Finding {
-    let (service, name, present) = (writer.service.name(), writer.record.name(), writer.record.owner_name.as_str());
-    let (others, other) = (nodes::list(holders), likeliest.name());
+    let service = writer.service.name();
+    let name = writer.record.name();
+    let present = writer.record.owner_name.as_str();
+    let others = nodes::list(holders);
+    let other = likeliest.name();
     let mut advice = vec![
         Advice::text(&format!("Copy what you need from {others}, then remove the volume there")),
         Advice::command(
@@ -159,7 +162,10 @@ mod tests {
     fn problems(policy: &str, change: fn(&mut Sample, &mut Vec<ClusterVolume>)) -> Vec<String> {
         let mut world = Sample::new(&["m1", "w1", "w2"]);
         world.nodes[..2].iter_mut().for_each(|node| node.description.local_volumes.push("data".into()));
-        let (kind, source, target, consistency) = (MountKind::Volume, "data".into(), "/data".into(), String::new());
+        let kind = MountKind::Volume;
+        let source = "data".into();
+        let target = "/data".into();
+        let consistency = String::new();
         let mount =
             Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
         let db = world.add_service("db", 1).with(|service| {

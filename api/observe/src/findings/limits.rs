@@ -15,7 +15,8 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
 }
 
 fn unreported_volumes(one: &NodeOverview) -> Option<Finding> {
-    let (name, node) = (one.name(), &one.node.description);
+    let name = one.name();
+    let node = &one.node.description;
     (node.volumes.len().max(node.local_volumes.len()) >= MAX_REPORTED).then(|| Finding {
         topic: format!("volumes-{name}"),
         problem: format!("Node {name} has {MAX_REPORTED} named volumes or more, and reports no further ones"),
@@ -52,7 +53,7 @@ mod tests {
         world.node("m1").description.local_volumes = (0..MAX_REPORTED).map(|number| number.to_string()).collect();
         let mut overview = world.overview();
         overview.ahead = 2 * AHEAD;
-        let codes = Vec::from_iter(find(&overview).into_iter().map(|finding| finding.code));
+        let codes: Vec<_> = find(&overview).into_iter().map(|finding| finding.code).collect();
         assert_eq!(codes, [Code::VolumesUnreported, Code::ScheduleAhead]);
     }
 }

@@ -12,7 +12,8 @@ use crate::overview::{Overview, ServiceOverview};
 pub fn held(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let member = service.held.first()?;
     let node = overview.node_of(member.node)?;
-    let (name, word) = (node.name(), quote(node.name()));
+    let name = node.name();
+    let word = quote(node.name());
     let (label, value) = Taint { key: OUT_OF_SERVICE, value: "nodeshutdown", effect: NO_EXECUTE }.label();
     // A host that has joined again is another node of the same name.
     let is_unique = overview.nodes.iter().filter(|other| other.name() == name).count() == 1;
@@ -51,8 +52,9 @@ pub fn held(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
 /// A member that runs beside another one, although a node is free.
 pub fn crowded(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let member = overview.crowded.iter().find(|member| member.service == service.service.id)?;
-    let (name, node, free) =
-        (&member.name, overview.node_of(member.node)?.name(), overview.node_of(member.free)?.name());
+    let name = &member.name;
+    let node = overview.node_of(member.node)?.name();
+    let free = overview.node_of(member.free)?.name();
     let advice = match &member.volume {
         Some(volume) => Advice::command(
             &format!("Move {name} with its data, which restarts it"),

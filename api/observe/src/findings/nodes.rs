@@ -74,8 +74,7 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
 
 pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     // A host that leaves and joins again is a new node.
-    let ready =
-        HashSet::<&str>::from_iter(overview.nodes.iter().filter(|node| node.is_ready()).map(NodeOverview::name));
+    let ready: HashSet<&str> = overview.nodes.iter().filter(|node| node.is_ready()).map(NodeOverview::name).collect();
     let (former, lost): (Vec<_>, Vec<_>) =
         overview.nodes.iter().filter(|node| node.is_lost()).partition(|node| ready.contains(node.name()));
     let silent: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_silent()).collect();
@@ -87,7 +86,9 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     }
     // Each has a command of its own.
     found.extend(former.iter().take(NAMES).map(|node| down(overview, node, true)));
-    if let Some(last) = found.last_mut().filter(|_| former.len() > NAMES) {
+    if let Some(last) = found.last_mut()
+        && former.len() > NAMES
+    {
         last.cause += &format!(" Of {} old nodes, the first {NAMES} are listed.", number(former.len()));
     }
     if silent.len() > SINGLE {
@@ -225,7 +226,7 @@ fn volumes_on(nodes: &[&NodeOverview]) -> BTreeSet<String> {
 
 /// With a leading space; empty for nodes without data. Leaves out volumes that another node has taken over.
 fn data_sentence(overview: &Overview, beginning: &str, nodes: &[&NodeOverview]) -> String {
-    let mut volumes = Vec::from_iter(volumes_on(nodes));
+    let mut volumes: Vec<_> = volumes_on(nodes).into_iter().collect();
     volumes.retain(|name| {
         overview.volume(name).is_none_or(|record| nodes.iter().any(|node| node.node.id == record.owner))
     });
@@ -301,7 +302,7 @@ mod tests {
         [1, 2, 3, 5].into_iter().for_each(|at| world.nodes[at].state = NodeState::Down);
         let found = find_nodes(&world.overview());
         assert_eq!((found.len(), found[0].problem.as_str()), (4, "Node w2 is down"));
-        let commands = HashSet::<&str>::from_iter(found[1..].iter().map(|one| one.advice[0].command.as_str()));
+        let commands: HashSet<&str> = found[1..].iter().map(|one| one.advice[0].command.as_str()).collect();
         assert!(world.nodes[1..4].iter().all(|old| commands.contains(&*format!("skep node rm --force {}", old.id))));
     }
 

@@ -62,7 +62,8 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     if overview.now.since(since) < GRACE && attempts < ATTEMPTS && !replaces_unplaced(overview, service) {
         return None;
     }
-    let (name, word) = (service.name(), quote(service.name()));
+    let name = service.name();
+    let word = quote(service.name());
     let see_tasks = Advice::command("See the state of its tasks", format!("skep service ps --no-trunc {word}"));
     let unknown = nodes_with(overview, own_tasks(service).filter(|task| may_serve(overview, task)));
     if !unknown.is_empty() {
@@ -172,7 +173,8 @@ pub fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, 
     let mut ended: Vec<&Task> =
         tasks.iter().filter(stays).filter(|task| !is_live(task) && task.meta.updated_at > served).collect();
     ended.sort_by_key(|task| std::cmp::Reverse(task.meta.updated_at));
-    let (mut since, mut places) = (oldest_live.unwrap_or_else(last_change), Vec::new());
+    let mut since = oldest_live.unwrap_or_else(last_change);
+    let mut places = Vec::new();
     // The history of a service that was off for a while is not a part of this outage.
     for task in ended {
         if since.since(task.meta.updated_at) <= REPLACED_WITHIN {

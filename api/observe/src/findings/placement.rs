@@ -53,7 +53,8 @@ pub fn explain(overview: &Overview, service: &ServiceOverview, reason: &Reason) 
 fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) -> Option<Diagnosis> {
     service.service.spec.task.placement.constraints.iter().find_map(|constraint| {
         let (key, value) = constraint.split_once("==")?;
-        let (key, value) = (key.trim().strip_prefix("node.labels.")?, value.trim());
+        let key = key.trim().strip_prefix("node.labels.")?;
+        let value = value.trim();
         let value_of = |node: &NodeOverview| node.node.spec.annotations.labels.get(key).cloned();
         if overview.nodes.iter().any(|node| value_of(node).is_some_and(|found| found == value)) {
             return None;

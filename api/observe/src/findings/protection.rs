@@ -15,9 +15,9 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     let of_record = |record: &ClusterVolume| match super::speaks_for_stack(overview, record) {
         true => {
             let failovers = (0..record.failovers.len()).map(|position| failover(overview, record, position));
-            Vec::from_iter(target(overview, record).into_iter().chain(lease(overview, record)).chain(failovers))
+            target(overview, record).into_iter().chain(lease(overview, record)).chain(failovers).collect::<Vec<_>>()
         }
-        false => Vec::from_iter(target(overview, record)),
+        false => target(overview, record).into_iter().collect::<Vec<_>>(),
     };
     let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).chain(diverged(overview));
     let of_records = of_records.chain(overview.volumes.iter().filter_map(|record| apart(overview, record)));
@@ -41,7 +41,9 @@ fn paused(overview: &Overview) -> Option<Finding> {
 fn target(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     let history =
         record.backups.as_ref().filter(|history| history.scheduled_since.0 > 0 && history.failure.is_none())?;
-    let (name, named, all) = (record.name(), record.protection().target, &overview.backup_targets);
+    let name = record.name();
+    let named = record.protection().target;
+    let all = &overview.backup_targets;
     let last = history.usual_target().and_then(|target| all.get_key_value(target));
     let only = all.iter().next().filter(|_| all.len() == 1);
     let set = format!("skep volume set {} {BACKUP_TARGET_LABEL}=TARGET", quote(name));
@@ -68,7 +70,9 @@ fn target(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
 
 /// The first volume by name has the finding. Another schedule, or `live`, is a decision against a common moment.
 fn apart(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
-    let (last, own, name) = (record.backups.as_ref()?.last.as_ref()?, record.protection(), record.name());
+    let last = record.backups.as_ref()?.last.as_ref()?;
+    let own = record.protection();
+    let name = record.name();
     if own.schedule.is_empty() || own.capture.is_live {
         return None;
     }
@@ -96,10 +100,11 @@ fn apart(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
 
 /// A lease comes from the leader, or from all standbys.
 fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
-    let managers = Vec::from_iter(overview.nodes.iter().filter(|node| record.is_leased && node.is_manager()));
+    let managers: Vec<_> = overview.nodes.iter().filter(|node| record.is_leased && node.is_manager()).collect();
     let is_involved = |node| node == record.owner || record.standbys.iter().any(|standby| standby.node == node);
     let vital = managers.iter().find(|manager| managers.len() < 3 && is_involved(manager.node.id))?;
-    let (name, node) = (record.name(), vital.name());
+    let name = record.name();
+    let node = vital.name();
     let problem = match vital.node.id == record.owner {
         true => format!("The volume {name} cannot fail over: without its node {node} the managers have no leader"),
         false => {
@@ -117,7 +122,8 @@ fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
 }
 
 fn failover(overview: &Overview, record: &ClusterVolume, position: usize) -> Finding {
-    let (Failover { at, from, lost }, name) = (&record.failovers[position], record.name());
+    let Failover { at, from, lost } = &record.failovers[position];
+    let name = record.name();
     let topic = if position == 0 { "failover".to_owned() } else { format!("failover-{}", position + 1) };
     let what = record
         .gathered_with()
@@ -168,7 +174,8 @@ fn diverged(overview: &Overview) -> impl Iterator<Item = Finding> {
     taken.filter_map(|(node, (name, epoch))| {
         let record = overview.volume(name).filter(|record| record.owner != node.node.id && !record.is_busy())?;
         let is_later = *epoch >= record.epoch && *epoch > record.meta.created_at.0;
-        let (owner, other) = (record.owner_name.as_str(), node.name());
+        let owner = record.owner_name.as_str();
+        let other = node.name();
         let choose = |host: &str| format!("skep volume use {} {}", quote(name), quote(host));
         (is_later && node.node.description.has_volume(name)).then(|| Finding {
             outcome: Outcome::Failed,
@@ -188,7 +195,8 @@ fn diverged(overview: &Overview) -> impl Iterator<Item = Finding> {
 fn templated(overview: &Overview) -> impl Iterator<Item = Finding> {
     let mounts = overview.services.iter().flat_map(|one| one.service.spec.mounts().map(move |mount| (one, mount)));
     mounts.filter_map(|(service, mount)| {
-        let (name, protection) = (&mount.source, Protection::of(&mount.volume.as_ref()?.labels));
+        let name = &mount.source;
+        let protection = Protection::of(&mount.volume.as_ref()?.labels);
         let varies = [".Node.", ".Task.ID", ".Task.Name", ".Service.ID", ".Service.Labels"]
             .iter()
             .any(|field| name.contains("{{") && name.contains(field));
@@ -242,7 +250,8 @@ mod tests {
 
     fn problems(labels: &[(&str, &str)], change: impl FnOnce(&mut ClusterVolume, &mut Overview)) -> Vec<String> {
         let world = Sample::new(&["m1", "w1"]);
-        let (mut overview, mut record) = (world.overview(), volume("data", &world.nodes[0], labels));
+        let mut overview = world.overview();
+        let mut record = volume("data", &world.nodes[0], labels);
         change(&mut record, &mut overview);
         overview.volumes = vec![Arc::new(record)];
         find(&overview).into_iter().map(|finding| finding.problem).collect()

@@ -72,7 +72,8 @@ mod tests {
 
     fn finding(follow: Follow, after: Duration) -> Finding {
         let mut overview = Overview::default();
-        (overview.follows, overview.now) = (vec![("shop".to_owned(), Timestamp(0), follow)], Timestamp(0).after(after));
+        overview.follows = vec![("shop".to_owned(), Timestamp(0), follow)];
+        overview.now = Timestamp(0).after(after);
         find(&overview).remove(0)
     }
 

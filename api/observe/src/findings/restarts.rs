@@ -69,7 +69,8 @@ mod tests {
         let service = (0..3).fold(world.add_service("web", 1), |service, _| service.task(1, "m1", TaskState::Complete));
         service.task(1, "m1", TaskState::Running);
         let mut overview = world.overview();
-        (overview.now, overview.ahead) = (overview.now.after(2 * RECENT), 2 * RECENT);
+        overview.now = overview.now.after(2 * RECENT);
+        overview.ahead = 2 * RECENT;
         assert!(find(&overview, &overview.services[0]).is_some());
     }
 }

@@ -34,12 +34,14 @@ pub fn find(overview: &Overview, of_services: &[Finding]) -> Vec<Finding> {
 }
 
 fn fails(status: &RouteStatus) -> bool {
-    let (failures, requests) = (status.traffic.recent.failures(), status.traffic.recent.requests());
+    let failures = status.traffic.recent.failures();
+    let requests = status.traffic.recent.requests();
     failures >= MIN_FAILURES && failures.saturating_mul(100) >= requests.saturating_mul(MIN_PERCENT)
 }
 
 fn failing(overview: &Overview, service: &ServiceOverview, status: &RouteStatus) -> Finding {
-    let (name, recent) = (service.name(), &status.traffic.recent);
+    let name = service.name();
+    let recent = &status.traffic.recent;
     let requests = count(usize::try_from(recent.requests()).unwrap_or(usize::MAX), "recent request");
     let mut advice = vec![Advice::logs(name), Advice::command("See all routes", "skep route ls")];
     // Of the releases of a Compose file, only a rollback cannot be undone. The recent errors may be from before it.

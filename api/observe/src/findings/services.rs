@@ -142,7 +142,8 @@ fn recovering(overview: &Overview, service: &ServiceOverview) -> Option<Finding>
     waiting.map(|slot| &service.tasks[slot.task]).find_map(|task| {
         let Some(Reason::VolumeRecovering { volume, is_failover }) = &task.status.reason else { return None };
         let placement::Diagnosis { short, cause, advice } = volumes::explain_recovery(overview, volume, *is_failover);
-        let (problem, since) = (format!("{} waits, {short}", service.name()), task.meta.created_at);
+        let problem = format!("{} waits, {short}", service.name());
+        let since = task.meta.created_at;
         Some(Finding {
             outcome: Outcome::Warning,
             problem,
@@ -162,7 +163,8 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
     let last = failing.find(|task| is_stuck(task)).or_else(|| newest_failure(service))?;
     let recent: Vec<&Task> = failures(service).filter(|task| last.status.at.since(task.status.at) < COUNTED).collect();
     let first = recent.iter().map(|task| task.status.at).min().unwrap_or(last.status.at);
-    let (name, word) = (service.name(), quote(service.name()));
+    let name = service.name();
+    let word = quote(service.name());
     let mut advice = Vec::new();
     if has_other_task_spec(service) {
         advice.push(rollback(name));
@@ -386,7 +388,8 @@ mod tests {
     fn a_second_rollback_is_not_advised() {
         let mut world = Sample::new(&["m1"]);
         let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
-        let (state, started_at) = (UpdateState::RollbackCompleted, Timestamp(0));
+        let state = UpdateState::RollbackCompleted;
+        let started_at = Timestamp(0);
         cache.with(|s| {
             s.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message: String::new() })
         });
@@ -423,7 +426,7 @@ mod tests {
         let found = only(&world);
         assert_eq!(found.problem, "web cannot start: the bind source /srv/images does not exist on node m1");
         assert_eq!(
-            Vec::from_iter(found.advice.iter().map(|advice| advice.command.as_str())),
+            found.advice.iter().map(|advice| advice.command.as_str()).collect::<Vec<_>>(),
             ["mkdir -p /srv/images", "skep service update --constraint-add node.hostname==NODE web"]
         );
     }

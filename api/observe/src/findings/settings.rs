@@ -59,7 +59,7 @@ fn finding<'a>(
     since: Timestamp,
 ) -> Option<Finding> {
     let is_open = |mistake: &Mistake<'_>| mistake.is_unsafe && mistake.is_about_guard();
-    let mut found = Vec::from_iter(found.take(MAX_REPORTED));
+    let mut found: Vec<_> = found.take(MAX_REPORTED).into_iter().collect();
     found.sort_by_key(|mistake| !is_open(mistake));
     let (first, others) = found.split_first()?;
     let others = others.iter().map(|mistake| {
@@ -70,7 +70,7 @@ fn finding<'a>(
         outcome: if is_open(first) { Outcome::Failed } else { Outcome::Warning },
         topic: "settings".into(),
         problem: format!("{name}: {first}"),
-        cause: Vec::from_iter(others).join(" "),
+        cause: others.into_iter().collect::<Vec<_>>().join(" "),
         advice: vec![Advice::text("Correct or remove it, in the file or command that has set it")],
         since,
         ..Finding::new(Code::SettingInvalid, object())
@@ -112,7 +112,7 @@ mod tests {
                 content: skep_proto::model::secret::SecretData(claim.to_string().into()),
             }));
         }
-        let problems = Vec::from_iter(find(&world.overview()).into_iter().map(|finding| finding.problem));
+        let problems: Vec<_> = find(&world.overview()).into_iter().map(|finding| finding.problem).collect();
         let expected = "PersistentVolumeClaim shop/data: the annotation skep.bakup is unknown and has no effect; \
                         did you mean skep.backup?";
         assert_eq!(problems, [expected]);

@@ -36,7 +36,8 @@ struct Users<'a> {
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let mut all: BTreeMap<(&str, Source<'_>), Users<'_>> = BTreeMap::new();
     for one in &overview.services {
-        let (service, spec) = (&*one.service, &one.service.spec);
+        let service = &*one.service;
+        let spec = &one.service.spec;
         let Some(stack) = spec.annotations.labels.get(STACK_LABEL) else { continue };
         for mount in spec.task.containers.iter().flat_map(|container| &container.mounts) {
             let Some(source) = source(mount) else { continue };
@@ -80,10 +81,10 @@ fn finding(stack: &str, source: Source<'_>, users: &Users<'_>) -> Option<Finding
         return None;
     }
     let place = |(node, services): (&&str, &BTreeSet<&str>)| {
-        format!("{} on {node}", Vec::from_iter(services.iter().copied()).join(" and "))
+        format!("{} on {node}", services.iter().copied().collect::<Vec<_>>().join(" and "))
     };
-    let places = Vec::from_iter(users.nodes.iter().map(place)).join(", ");
-    let stop = Vec::from_iter(services.iter().map(|name| format!("{}=0", quote(name)))).join(" ");
+    let places = users.nodes.iter().map(place).collect::<Vec<_>>().join(", ");
+    let stop = services.iter().map(|name| format!("{}=0", quote(name))).collect::<Vec<_>>().join(" ");
     let mut advice = vec![
         Advice::command("Stop the services", format!("skep service scale {stop}")),
         Advice::text("Copy what you need into one of the copies"),
@@ -129,7 +130,9 @@ mod tests {
         let mut world = Sample::new(&["m1", "w1"]);
         world.nodes.iter_mut().for_each(|node| node.description.local_volumes.push("media".into()));
         let kind = if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume };
-        let (source, target, consistency) = (source.to_owned(), "/data".to_owned(), String::new());
+        let source = source.to_owned();
+        let target = "/data".to_owned();
+        let consistency = String::new();
         let mount =
             Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
         let add = |service: &mut Service| service.spec.task.containers[0].mounts.push(mount.clone());

@@ -15,7 +15,8 @@ use crate::overview::{NodeOverview, Overview};
 
 /// The volumes of a protected stack share their standbys, so a problem that several have is one finding.
 pub fn find_all(overview: &Overview) -> Vec<Finding> {
-    let (mut found, mut shared) = (Vec::<Finding>::new(), BTreeMap::new());
+    let mut found = Vec::<Finding>::new();
+    let mut shared = BTreeMap::new();
     for record in &overview.volumes {
         for finding in find(overview, record) {
             let key = record
@@ -75,7 +76,8 @@ fn orphaned(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     {
         return None;
     }
-    let (name, node) = (record.name(), &record.owner_name);
+    let name = record.name();
+    let node = &record.owner_name;
     let mut advice = volumes::recoveries(overview, record);
     advice.extend([
         Advice::command("See which nodes have a copy", "skep volume ls --cluster"),
@@ -95,7 +97,8 @@ fn orphaned(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
 }
 
 fn missing(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
-    let (name, wanted) = (record.name(), record.protection().standbys);
+    let name = record.name();
+    let wanted = record.protection().standbys;
     let present = record.standbys.iter().filter(|standby| overview.node_of(standby.node).is_some()).count();
     let has = if present == 0 { "no standby".to_owned() } else { format!("{present} of {wanted} standbys") };
     let why = if record.is_busy() { "none is placed while it is moved or restored" } else { "no suitable node" };
@@ -146,9 +149,11 @@ fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Op
 }
 
 fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
-    let (name, protection) = (record.name(), record.protection());
+    let name = record.name();
+    let protection = record.protection();
     let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
-    let (lag, late) = (node.lag(standby)?, Lag::late(protection.interval));
+    let lag = node.lag(standby)?;
+    let late = Lag::late(protection.interval);
     let (outcome, limit, consequence) = match () {
         () if record.is_busy() => return None,
         () if lag.is_behind(&protection) => {
@@ -158,7 +163,8 @@ fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Opt
         () if lag.exceeds(late) => (Outcome::Warning, late, "A failover would lose that much."),
         () => return None,
     };
-    let (owner, limit) = (&record.owner_name, format_duration(limit));
+    let owner = &record.owner_name;
+    let limit = format_duration(limit);
     let label = if outcome == Outcome::Failed { MAX_LOSS_LABEL } else { STANDBY_INTERVAL_LABEL };
     Some(Finding {
         outcome,
@@ -259,10 +265,11 @@ fn blocked(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
 
 fn failed_recovery(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     let failure = record.recovery_failure.as_ref()?;
-    let (name, owner) = (record.name(), overview.node_of(record.owner));
+    let name = record.name();
+    let owner = overview.node_of(record.owner);
     let is_available = volumes::is_available(overview, record);
     let start = owner.filter(|node| node.is_lost()).map(volumes::start_again);
-    let mut advice = Vec::from_iter(start);
+    let mut advice: Vec<_> = start.into_iter().collect();
     advice.push(Advice::command("See its copies and its last backup", "skep volume ls --cluster"));
     if !is_available {
         advice.extend(volumes::recoveries(overview, record));
@@ -394,7 +401,7 @@ mod tests {
     #[test]
     fn a_silent_node_or_a_restore_does_not_hide_that_no_standby_can_take_over() {
         let codes = |world: &Sample, record: &ClusterVolume| {
-            Vec::from_iter(find(&world.overview(), record).into_iter().map(|found| found.code))
+            find(&world.overview(), record).into_iter().map(|found| found.code).collect::<Vec<_>>()
         };
         let (mut world, mut record) = cluster();
         world.node("w1").state = NodeState::Unknown;

@@ -102,7 +102,10 @@ pub fn explain_host_paths(overview: &Overview, service: &ServiceOverview, cause:
 pub fn explain_recovery(overview: &Overview, volume: &str, is_failover: bool) -> Diagnosis {
     let has_record = overview.volumes.iter().any(|record| record.name() == volume);
     let silent = overview.nodes.iter().find(|node| node.node.state == NodeState::Unknown && !node.name().is_empty());
-    if let Some(node) = silent.filter(|_| overview.restored_at.is_some() && !has_record) {
+    if let Some(node) = silent
+        && overview.restored_at.is_some()
+        && !has_record
+    {
         let remove = format!("skep node rm --force {}", quote(node.name()));
         return Diagnosis {
             short: format!("its volume {volume} may be on node {}, which has not reported yet", node.name()),
@@ -199,7 +202,12 @@ mod tests {
         let commands = |record: &ClusterVolume| {
             let mut overview = world.overview();
             overview.volumes.push(record.clone().into());
-            Vec::from_iter(explain(&overview, "data", &on_w1()).advice.into_iter().map(|advice| advice.command).take(3))
+            explain(&overview, "data", &on_w1())
+                .advice
+                .into_iter()
+                .map(|advice| advice.command)
+                .take(3)
+                .collect::<Vec<_>>()
         };
         let mut record = volume("data", &world.nodes[1], &[]);
         assert_eq!(commands(&record), ["", "skep volume ls --cluster", "skep volume use data NODE"]);
@@ -231,7 +239,7 @@ mod tests {
         let found = explain(&Sample::new(&["m1", "w1"]).overview(), "data", &problem);
         assert_eq!(found.short, "its volume data is on node w1, whose disk is full");
         assert_eq!(
-            Vec::from_iter(found.advice.iter().map(|advice| &advice.command)),
+            found.advice.iter().map(|advice| &advice.command).collect::<Vec<_>>(),
             ["skep doctor --node w1", "skep volume move data NODE"]
         );
     }

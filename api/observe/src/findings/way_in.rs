@@ -65,7 +65,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
             ..Finding::new(Code::NoWayIn, Object::Cluster)
         }];
     }
-    let mut found = Vec::from_iter(own.foreign().chain(own.failing()));
+    let mut found: Vec<_> = own.foreign().chain(own.failing()).collect();
     if overview.services.iter().any(|service| !service.service.routes().is_empty()) {
         let is_settled = overview.now.since(own.since) >= GRACE;
         for node in overview.nodes.iter().filter(|node| node.is_ready()) {
@@ -122,7 +122,8 @@ impl WayInOverview {
     }
 
     fn left_out(&self, node: &NodeOverview, is_settled: bool) -> Option<Finding> {
-        let (id, gateways) = (node.node.id.to_string(), &self.nodes.gateways);
+        let id = node.node.id.to_string();
+        let gateways = &self.nodes.gateways;
         let label =
             |value| format!("skep node update --label-add {PUBLIC_ADDRESS_LABEL}={value} {}", quote(node.name()));
         let (why, advice) = if self.settings.records.is_some() && gateways.unaddressed.contains(&id) {
@@ -149,7 +150,8 @@ impl WayInOverview {
     }
 
     fn cannot_float(&self, node: &NodeOverview) -> Option<Finding> {
-        let (id, address) = (node.node.id.to_string(), self.settings.floating.as_ref()?.address);
+        let id = node.node.id.to_string();
+        let address = self.settings.floating.as_ref()?.address;
         let why = self.nodes.floating_problems.get(&id)?;
         Some(Finding {
             outcome: if self.nodes.holder.as_ref() == Some(&id) { Outcome::Failed } else { Outcome::Warning },
@@ -197,7 +199,7 @@ mod tests {
             (host.to_owned(), (HostRecords { obstacle: Some(obstacle), ..HostRecords::default() }, Timestamp(1)))
         });
         let own = WayInOverview { hosts: hosts.into(), ..WayInOverview::default() };
-        let objects = Vec::from_iter(own.foreign().chain(own.failing()).map(|finding| finding.object));
+        let objects: Vec<_> = own.foreign().chain(own.failing()).map(|finding| finding.object).collect();
         assert_eq!(objects, ["a", "c"].map(|host| Object::Route(host.into())));
     }
 }

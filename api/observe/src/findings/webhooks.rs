@@ -113,8 +113,9 @@ fn lack_of(overview: &Overview, namespace: &str, name: &str) -> Option<(&'static
         return outage::is_absent(overview, of_docker).then(|| (NOT_READY, outage::beginning(overview, of_docker).0));
     };
     let tasks_of = |name: &str| overview.service(name).into_iter().flat_map(|service| service.tasks.iter());
-    let endpoints = |name: &str| Vec::from_iter(tasks_of(name).filter_map(|task| endpoint(overview, task)));
-    let all = BTreeMap::from_iter(spec.workloads.iter().map(|one| (one.service.as_str(), endpoints(&one.service))));
+    let endpoints = |name: &str| tasks_of(name).filter_map(|task| endpoint(overview, task)).collect::<Vec<_>>();
+    let all: BTreeMap<_, _> =
+        spec.workloads.iter().map(|one| (one.service.as_str(), endpoints(&one.service))).collect();
     let resolved = Resolved::new(&spec, None, |name| all.get(name).into_iter().flatten().collect());
     if !service.external_name.is_empty() || !resolved.backends(service).is_empty() {
         return None;
@@ -157,7 +158,8 @@ mod tests {
 
     fn store(world: &mut Sample, path: String, content: SecretData) {
         let mut document = Draft::new(None, path, content).into_document();
-        (document.id.0, document.meta.created_at) = (world.documents.len() as u128 + 1, world.now);
+        document.id.0 = world.documents.len() as u128 + 1;
+        document.meta.created_at = world.now;
         world.documents.push(Arc::new(document));
     }
 
@@ -172,7 +174,7 @@ mod tests {
         let path = Document::path("validatingwebhookconfigurations.admissionregistration.k8s.io", "", "guard");
         store(&mut world, path, SecretData(object.to_string().into()));
         let found =
-            |world: &Sample| Vec::from_iter(find(&world.overview()).into_iter().map(|f| (f.outcome, f.problem)));
+            |world: &Sample| find(&world.overview()).into_iter().map(|f| (f.outcome, f.problem)).collect::<Vec<_>>();
         let failed = |lack: &str| {
             [(Outcome::Failed, format!("Nothing answers the webhook b.test and 1 more: the Service shop/hook {lack}"))]
         };

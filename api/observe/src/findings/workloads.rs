@@ -23,7 +23,8 @@ pub fn not_deployed(overview: &Overview) -> impl Iterator<Item = Finding> {
     let lasting = overview.problems.iter().filter(|record| overview.now.since(record.meta.created_at) >= GRACE);
     lasting.filter_map(|record| {
         let WorkloadProblem { kind, name, message, .. } = record.read().ok()?;
-        let (namespace, resource) = (record.namespace(), resource_of(&kind));
+        let namespace = record.namespace();
+        let resource = resource_of(&kind);
         let describe = format!("kubectl describe {} {} -n {}", quote(&resource), quote(&name), quote(namespace));
         let path = skep_proto::model::Document::path(&resource, namespace, &name);
         Some(Finding {
@@ -59,7 +60,7 @@ pub fn not_ready(overview: &Overview, service: &ServiceOverview) -> Option<Findi
             && !task.is_ready()
             && overview.now.since(task.meta.updated_at) >= READY_WITHIN
     };
-    let late = Vec::from_iter(service.tasks.iter().filter(is_late));
+    let late: Vec<_> = service.tasks.iter().filter(is_late).collect();
     let since = late.iter().map(|task| task.meta.updated_at).min()?;
     service.tasks.iter().any(|task| outage::serves(overview, task)).then(|| Finding {
         outcome: Outcome::Warning,

@@ -29,9 +29,10 @@ pub fn of_routes(routes: &[RouteStatus]) -> String {
     each(Kind::Counter, "skep_route_bytes_total", "Bytes of the bodies of responses.", |of| of.total.bytes);
     durations(&mut text, routes);
     let certificates = routes.iter().filter_map(|status| status.certificate.as_ref());
-    let ends = BTreeMap::from_iter(
-        certificates.map(|one| (vec![("host", one.host.clone())], one.expires.map_or(0, |at| at.0 / 1000))),
-    );
+    let ends: BTreeMap<_, _> = certificates
+        .map(|one| (vec![("host", one.host.clone())], one.expires.map_or(0, |at| at.0 / 1000)))
+        .into_iter()
+        .collect();
     let help = "Unix time at which the host's certificate ends; 0 without one.";
     text.metric(Kind::Gauge, "skep_certificate_expiry_timestamp_seconds", help, ends);
     text.0
@@ -44,7 +45,8 @@ fn durations(Text(text): &mut Text, routes: &[RouteStatus]) {
     for RouteStatus { route, service, traffic, .. } in
         routes.iter().filter(|status| status.traffic.total.requests() > 0)
     {
-        let (labels, mut count) = (format!("route=\"{}\",service=\"{}\"", escaped(route), escaped(service)), 0_u64);
+        let labels = format!("route=\"{}\",service=\"{}\"", escaped(route), escaped(service));
+        let mut count = 0_u64;
         let bounds = BOUNDS.iter().map(|millis| (*millis as f64 / 1000.0).to_string()).chain(["+Inf".to_owned()]);
         for (bound, more) in bounds.zip(&traffic.total.latencies) {
             count = count.saturating_add(*more);

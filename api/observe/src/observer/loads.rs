@@ -75,7 +75,8 @@ impl LoadReader {
             return;
         }
         state.is_first = state.round.is_none_or(|round| round.elapsed() > INTERVAL * 3);
-        (state.is_reading, state.round) = (true, Some(Instant::now()));
+        state.is_reading = true;
+        state.round = Some(Instant::now());
         let mut nodes: Vec<NodeId> = overview.nodes.iter().filter(|n| n.is_ready()).map(|n| n.node.id).collect();
         state.forget_others(&nodes);
         nodes.sort_by_key(|id| state.answered.get(id).map(|(at, _)| *at));
@@ -87,7 +88,8 @@ impl LoadReader {
         });
         let queries: Vec<(NodeId, LoadQuery)> = queries.collect();
         drop(state);
-        let (backend, state) = (backend.clone(), self.0.clone());
+        let backend = backend.clone();
+        let state = self.0.clone();
         skep_io::task::spawn(async move {
             let asking = queries.into_iter().map(|(id, query)| {
                 let backend = &backend;
@@ -185,7 +187,8 @@ mod tests {
 
     #[test]
     fn reports_extend_the_hour_and_replace_containers() {
-        let (mut state, id) = (State::default(), NodeId(1));
+        let mut state = State::default();
+        let id = NodeId(1);
         state.add(vec![(id, true, report(&[1, 2], &["a", "b"]))]);
         state.add(vec![(id, false, report(&[3], &["b"]))]);
         assert_eq!(state.latest.of_node(id).iter().map(|p| p.cpu).collect::<Vec<_>>(), [1, 2, 3]);

@@ -61,7 +61,9 @@ impl OutputReader {
             if is_known || state.reading.len() >= PARALLEL || !state.reading.insert(task.id) {
                 continue;
             }
-            let (backend, task, state) = (backend.clone(), task.clone(), self.0.clone());
+            let backend = backend.clone();
+            let task = task.clone();
+            let state = self.0.clone();
             skep_io::task::spawn(async move {
                 let id = task.id;
                 let lines = last_lines(&backend, task).await;

@@ -60,7 +60,8 @@ pub fn of_service(
     wanted: bool,
     (now, ahead): (Timestamp, Duration),
 ) -> Vec<Slot> {
-    let (mut slots, mut at) = (Vec::new(), 0);
+    let mut slots = Vec::new();
+    let mut at = 0;
     let age = |task: &Task| now.since(task.status.at.after(ahead));
     for place in tasks.chunk_by(|a, b| place_of(a) == place_of(b)) {
         // Failures of another version of the service say nothing about this one.

@@ -25,7 +25,7 @@ impl Observed for Sample {
 
 /// The first manager that is not `unreachable` leads.
 pub fn overview_of(state: &dyn ClusterState, unreachable: &[NodeId]) -> Overview {
-    let managers = Vec::from_iter(state.nodes().iter().filter_map(|node| Some((node.id, node.manager?.address))));
+    let managers: Vec<_> = state.nodes().iter().filter_map(|node| Some((node.id, node.manager?.address))).collect();
     let leader = managers.iter().map(|(id, _)| *id).find(|id| !unreachable.contains(id));
     let status = |(id, address)| {
         let reachable = !unreachable.contains(&id);

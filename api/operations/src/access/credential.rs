@@ -27,7 +27,8 @@ pub struct Credential {
 impl Credential {
     /// `state` is the version in which the client was authenticated.
     pub fn new(backend: &Backend, state: &dyn ClusterState, paths: &[&str], expires: Option<Timestamp>) -> Self {
-        let (swarm, clock) = (Arc::clone(&backend.swarm), Arc::clone(&backend.clock));
+        let swarm = Arc::clone(&backend.swarm);
+        let clock = Arc::clone(&backend.clock);
         let terms = Terms::new(state, paths, expires);
         let holds = Arc::new(move || swarm.control().is_ok_and(|control| terms.hold(&*control.state(), clock())));
         Self { holds, confirmed_by: Some(Arc::clone(&backend.swarm)) }
@@ -36,7 +37,8 @@ impl Credential {
     /// Also ends when the state no longer meets a condition.
     #[must_use]
     pub fn and(self, backend: &Backend, holds: impl Fn(&dyn ClusterState) -> bool + Send + Sync + 'static) -> Self {
-        let (swarm, first) = (Arc::clone(&backend.swarm), self.holds);
+        let swarm = Arc::clone(&backend.swarm);
+        let first = self.holds;
         let holds = Arc::new(move || first() && swarm.control().is_ok_and(|control| holds(&*control.state())));
         Self { holds, confirmed_by: self.confirmed_by }
     }

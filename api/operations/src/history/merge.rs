@@ -87,7 +87,9 @@ impl Feed {
         while self.lines.is_empty() && !self.is_caught_up {
             let batch = self.batches.next().await.unwrap_or_else(LogBatch::caught_up);
             missing.extend(batch.missing);
-            (self.origins, self.lines, self.is_caught_up) = (batch.origins, batch.lines.into(), batch.is_caught_up);
+            self.origins = batch.origins;
+            self.lines = batch.lines.into();
+            self.is_caught_up = batch.is_caught_up;
         }
         missing
     }
@@ -117,7 +119,8 @@ mod tests {
     use super::*;
 
     fn lines(node: &str, times: &[u64]) -> LogBatch {
-        let (mut batch, origin) = (LogBatch::default(), Origin { node: node.into(), ..Origin::default() });
+        let mut batch = LogBatch::default();
+        let origin = Origin { node: node.into(), ..Origin::default() };
         times.iter().for_each(|at| batch.push(&origin, Line::new(*at, false, b"")));
         batch
     }
@@ -135,7 +138,9 @@ mod tests {
         for batch in batches.collect::<Vec<_>>().await {
             words.extend(batch.missing.iter().map(|missing| format!("-{}", missing.node)));
             words.extend(batch.lines.iter().map(|line| format!("{}{}", batch.origins[line.origin].node, line.at)));
-            words.extend(batch.is_caught_up.then(|| "|".to_owned()));
+            if batch.is_caught_up {
+                words.push("|".to_owned());
+            }
         }
         words.join(" ")
     }

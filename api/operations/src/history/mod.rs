@@ -40,12 +40,14 @@ impl Backend {
         let nodes = self.state_for(&query)?.nodes();
         let left = query.until.map(|until| Timestamp(until / 1_000_000).since((self.clock)()));
         query.follow &= left.is_none_or(|left| !left.is_zero());
-        let (follow, tail, backend) = (query.follow, query.tail, self.clone());
+        let follow = query.follow;
+        let tail = query.tail;
+        let backend = self.clone();
         let removed =
             stream::once(removed::nodes(self.clone(), query.since)).flat_map(stream::iter).map(LogBatch::lacking);
         let permits = Arc::new(Semaphore::new(PARALLEL));
         let feed = move |node: Arc<Node>| NodeLogs::start(backend.clone(), node, query.clone(), Arc::clone(&permits));
-        let known = BTreeSet::from_iter(nodes.iter().map(|node| node.id));
+        let known: BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
         let feeds = nodes.into_iter().map(&feed).collect();
         if !follow {
             return Ok(removed.chain(merge::by_time(feeds, tail, None)).boxed());
@@ -76,8 +78,8 @@ impl Backend {
             };
             (node, answer)
         };
-        let (mut answers, mut all) =
-            (stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL), Failures::default());
+        let mut answers = stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL);
+        let mut all = Failures::default();
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Failures { mut failures, omitted, .. }) => {
@@ -107,8 +109,8 @@ impl Backend {
             };
             (node, answer)
         };
-        let (mut answers, mut all) =
-            (stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL), LoadHistory::default());
+        let mut answers = stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL);
+        let mut all = LoadHistory::default();
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(load) => all.add(load),

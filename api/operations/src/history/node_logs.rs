@@ -91,12 +91,15 @@ impl NodeLogs {
         if let Ok(control) = self.backend.control() {
             self.node = control.state().node(self.node.id)?;
         }
-        (self.query.tail, self.query.since) = (None, self.resume_at);
+        self.query.tail = None;
+        self.query.since = self.resume_at;
         Some(())
     }
 
     async fn connect(&mut self) -> Result<Connection, RemoteError> {
-        let (backend, node, query) = (&self.backend, &self.node, &self.query);
+        let backend = &self.backend;
+        let node = &self.node;
+        let query = &self.query;
         let _permit = self.permits.acquire().await;
         let opened = match backend.node() == Some(node.id) {
             true => backend.engine.search_logs(query.clone()).await.map_err(refusal),
@@ -109,7 +112,8 @@ impl NodeLogs {
         let name = &self.node.description.hostname;
         batch.origins.iter_mut().for_each(|origin| origin.node.clone_from(name));
         for missing in &mut batch.missing {
-            (missing.node_id, missing.node) = (self.query.node_id.clone(), name.clone());
+            missing.node_id = self.query.node_id.clone();
+            missing.node = name.clone();
         }
         self.is_reported &= !batch.is_caught_up;
         self.resume_at = self.resume_at.max(batch.lines.iter().map(|line| line.at.saturating_add(1)).max());

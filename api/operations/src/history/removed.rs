@@ -28,10 +28,8 @@ pub(super) async fn nodes(backend: Backend, since: Option<u64>) -> Vec<MissingNo
     match control.changes(query).await {
         Ok(events) => events.into_iter().filter(|event| event.action == "remove").map(missing).collect(),
         Err(error) => {
-            let (node, detail) = (
-                backend.node().map(|id| id.to_string()).unwrap_or_default(),
-                format!("it cannot read which nodes were removed: {error}"),
-            );
+            let node = backend.node().map(|id| id.to_string()).unwrap_or_default();
+            let detail = format!("it cannot read which nodes were removed: {error}");
             vec![MissingNode { node_id: node.clone(), node, lacks_tasks: false, detail }]
         }
     }

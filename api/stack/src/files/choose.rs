@@ -166,7 +166,9 @@ impl Chooser<'_> {
         let is_forced = self.offers.send.contains(path);
         let would_mix = found.conflicts.count > 0 || (found.modified.count > 0 && found.changes > 0);
         let mut outcome = Outcome::unchanged();
-        outcome.warnings.extend((found.damaged.count > 0).then(|| text::damaged(path)));
+        if found.damaged.count > 0 {
+            outcome.warnings.push(text::damaged(path));
+        }
         if would_mix && !is_forced {
             return Ok(match found.conflicts.count {
                 0 => Outcome { omission: Some(text::modified(path, &found.modified)), ..outcome },
@@ -194,8 +196,12 @@ impl Chooser<'_> {
         }
         let to_send = if same.is_some() { 0 } else { bytes };
         outcome.notes.push(text::changes(path, (&proposal.old, &proposal.new), keeps_untracked, to_send));
-        outcome.notes.extend((found.conflicts.count > 0).then(|| text::overwritten(path, &found.conflicts)));
-        outcome.warnings.extend((found.blocked.count > 0).then(|| text::blocked(path, &found.blocked)));
+        if found.conflicts.count > 0 {
+            outcome.notes.push(text::overwritten(path, &found.conflicts));
+        }
+        if found.blocked.count > 0 {
+            outcome.warnings.push(text::blocked(path, &found.blocked));
+        }
         if !is_forced {
             outcome.warnings.extend(unknown.iter().map(|why| text::not_compared(path, why)));
         }
@@ -243,7 +249,8 @@ impl Chooser<'_> {
 
 /// The answers of all copies as one, and why one is missing.
 pub fn merge(answers: Vec<Result<VolumeAnswer, String>>) -> (VolumeAnswer, Option<String>) {
-    let (mut all, mut unknown) = (VolumeAnswer::default(), None);
+    let mut all = VolumeAnswer::default();
+    let mut unknown = None;
     for answer in answers {
         match answer {
             Ok(one) => {

@@ -52,7 +52,8 @@ pub fn mounts(wanted: &Wanted) -> Vec<SentMount> {
             let below =
                 |other: &Mount| Some(Path::new(&other.target).strip_prefix(&mount.target).ok()?.to_str()?.to_owned());
             let covered = spec.mounts().filter_map(below).filter(|at| !at.is_empty()).collect();
-            let (service, volume) = (spec.annotations.name.clone(), mount.source.clone());
+            let service = spec.annotations.name.clone();
+            let volume = mount.source.clone();
             Some(SentMount { service, relative, volume, subpath, covered })
         };
         all.filter(|mount| mount.kind == MountKind::Volume).filter_map(one).collect::<Vec<_>>()
@@ -138,7 +139,8 @@ pub fn files(
     if mount.volume.is_empty() {
         files.import.clear();
     } else {
-        (files.node, files.original) = (None, String::new());
+        files.node = None;
+        files.original = String::new();
     }
     if !import.is_empty() && !mount.volume.is_empty() {
         files.import.clone_from(import);

@@ -81,7 +81,8 @@ pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<A
         return Ok(Attached::default());
     }
     let state = backend.control()?.current_state().await?;
-    let (view, stack) = (state.clone(), request.wanted.name.clone());
+    let view = state.clone();
+    let stack = request.wanted.name.clone();
     let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack)).await;
     let known = known.map_err(crate::stacks::internal)??;
     attach_with(&ClusterNodes { backend, state }, request, (&mounts, &known), (backend.clock)().0).await
@@ -94,7 +95,8 @@ async fn attach_with(
     decision: u64,
 ) -> Result<Attached, StackError> {
     let checkout = request.wanted.checkout.clone().unwrap_or_default();
-    let (mut attached, mut marks) = (Attached::default(), Vec::new());
+    let mut attached = Attached::default();
+    let mut marks = Vec::new();
     let mut trees = layout::trees(mounts, &checkout);
     if request.wanted.is_rollback {
         attached.refusals = restore(nodes, request, known).await;
@@ -121,7 +123,9 @@ async fn attach_with(
             choices.insert(path.clone(), outcome.choice);
             attached.needs.extend(outcome.need.map(|need| (path.clone(), need)));
             attached.notes.extend(outcome.notes);
-            attached.undecided.extend(outcome.is_undecided.then(|| path.clone()));
+            if outcome.is_undecided {
+                attached.undecided.push(path.clone());
+            }
             attached.warnings.extend(outcome.warnings.into_iter().chain(outcome.omission.clone()));
             attached.omissions.extend(outcome.omission);
             attached.losses.extend(outcome.loss.map(|text| Loss {

@@ -67,11 +67,13 @@ impl ClusterNodes<'_> {
 #[async_trait]
 impl Nodes for ClusterNodes<'_> {
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
-        let (records, mut questions) = (self.state.volumes(), Vec::new());
+        let records = self.state.volumes();
+        let mut questions = Vec::new();
         for (volume, location) in &tree.places {
             for record in records.iter().filter(|record| record.name() == volume) {
-                let (volume, location, nested) =
-                    (volume.clone(), location.clone(), tree.nested.keys().cloned().collect());
+                let volume = volume.clone();
+                let location = location.clone();
+                let nested = tree.nested.keys().cloned().collect();
                 let question = VolumeQuestion { volume, location, nested, ask: ask.clone() };
                 questions.push(self.ask_node(record.owner, &record.owner_name, question));
             }

@@ -27,7 +27,8 @@ impl Proposal {
         match (&offer.listing, &offer.patch) {
             (Some(new), _) => Ok(Self { base, old, new: new.clone(), changes: None }),
             (None, Some((image, patch))) if *image == base => {
-                let (changes, mut new) = (patch.changes(&old), old.clone());
+                let changes = patch.changes(&old);
+                let mut new = old.clone();
                 changes.apply_to(&mut new);
                 Ok(Self { base, old, new, changes: Some(changes) })
             }

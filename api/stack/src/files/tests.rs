@@ -63,7 +63,9 @@ fn listing(texts: &[&str]) -> Listing {
 impl World {
     async fn applied() -> Self {
         let client = [("./app", vec!["code"]), ("./app/data", vec!["a", "b"]), ("./conf", vec!["on"])].into();
-        let (known, images, volume) = (Known::default(), BTreeMap::new(), Ok(VolumeAnswer::default()));
+        let known = Known::default();
+        let images = BTreeMap::new();
+        let volume = Ok(VolumeAnswer::default());
         let mut world = Self {
             known,
             images,
@@ -89,7 +91,8 @@ impl World {
             ("media", "./app/media", json!({"Type": "bind", "Source": "/p/app/media"})),
             ("web", "./conf", json!({"Type": "volume", "ReadOnly": true})),
         ];
-        let (mut request, mut checkout) = (Request::default(), Checkout { node: self.node, ..Checkout::default() });
+        let mut request = Request::default();
+        let mut checkout = Checkout { node: self.node, ..Checkout::default() };
         for (name, path, mut mount) in services {
             mount["Target"] = json!("/m");
             let task = json!({"ContainerSpec": {"Image": "x", "Mounts": [mount]}});
@@ -103,7 +106,8 @@ impl World {
                 ClientPath { absolute: format!("/p{}", &path[1..]), kind, ..ClientPath::default() },
             );
         }
-        (request.wanted.name, request.wanted.checkout) = ("shop".into(), Some(checkout));
+        request.wanted.name = "shop".into();
+        request.wanted.checkout = Some(checkout);
         request
     }
 
@@ -113,7 +117,8 @@ impl World {
         change(&mut given);
         self.asked.clear();
         let (attached, request) = loop {
-            let (mut request, mounts) = (given.clone(), layout::mounts(&given.wanted));
+            let mut request = given.clone();
+            let mounts = layout::mounts(&given.wanted);
             let attached = attach_with(self, &mut request, (&mounts, &self.known), 7).await.unwrap();
             let needs = attached.question().map_or_else(|| attached.needs.clone(), |answer| answer.needs);
             if needs.is_empty() || (attached.question().is_none() && !attached.refusals.is_empty()) {
@@ -121,8 +126,8 @@ impl World {
             }
             assert!(request.dry_run);
             for (path, need) in needs {
-                let (listing, offer) =
-                    (listing(&self.client[&*path]), given.offers.paths.entry(path.clone()).or_default());
+                let listing = listing(&self.client[&*path]);
+                let offer = given.offers.paths.entry(path.clone()).or_default();
                 match &need {
                     Need::Id { .. } => offer.id = listing.id().to_string(),
                     Need::Tracked { base: None } => offer.listing = Some(listing),
@@ -347,8 +352,11 @@ async fn a_file_without_recorded_tracking_is_removed_if_git_had_it() {
         let mut world = World::applied().await;
         world.client.insert("./app", vec!["index.php", "install.php"]);
         world.apply(|request| request.accepted_losses = ["./app".into()].into()).await;
-        world.known.of_commits.extend(is_of_commit.then(|| listing(&world.client["./app"]).id().to_string()));
-        (world.history, _) = (history, world.client.insert("./app", vec!["tracked"]));
+        if is_of_commit {
+            world.known.of_commits.push(listing(&world.client["./app"]).id().to_string());
+        }
+        world.history = history;
+        _ = world.client.insert("./app", vec!["tracked"]);
         let (answer, _) = world.apply(|request| request.wanted.checkout.as_mut().unwrap().is_commit = is_commit).await;
         let part = &world.files("app").parts[0];
         assert_eq!((part.discard.is_some() && !part.keeps_untracked, !answer.losses.is_empty()), expected);

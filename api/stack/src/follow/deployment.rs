@@ -95,7 +95,8 @@ pub(super) fn looked(mut follow: Follow, before: &Follow, head: Result<Head, Str
             return Follow { unreachable: Some(clip(&why).to_owned()), unreachable_since, ..follow };
         }
     };
-    (follow.unreachable, follow.unreachable_since) = (None, None);
+    follow.unreachable = None;
+    follow.unreachable_since = None;
     if follow.known_hosts.is_empty() {
         follow.known_hosts = known_hosts;
     }
@@ -110,7 +111,8 @@ pub(super) fn looked(mut follow: Follow, before: &Follow, head: Result<Head, Str
         }
         (None, Some(_)) => return follow,
     };
-    let (commit, number) = (Commit { id, ..Commit::default() }, newest.map_or(1, |newest| newest.number + 1));
+    let commit = Commit { id, ..Commit::default() };
+    let number = newest.map_or(1, |newest| newest.number + 1);
     let begun = Deployment { commit, number, flags, since, at: now, phase: Phase::Fetching, ..Deployment::default() };
     Follow { current: Some(begun), ..abandon(follow) }
 }
@@ -154,7 +156,9 @@ pub(super) fn reported(mut follow: Follow, report: Report) -> Follow {
         Report::Phase(phase) => current.phase = phase,
         Report::Result(result) => current.result = Some(result),
         Report::Accepted { apply, revision } => {
-            (current.phase, current.apply, current.revision) = (Phase::Releasing, apply, Some(revision));
+            current.phase = Phase::Releasing;
+            current.apply = apply;
+            current.revision = Some(revision);
         }
     }
     follow
@@ -168,10 +172,14 @@ pub(super) fn ended(mut follow: Follow, failure: Option<Failure>, now: Timestamp
         let may_pass = matches!(cause, Cause::Images { .. } | Cause::Interrupted) && waited < PATIENCE;
         last.retry_at =
             (may_pass || cause == Cause::Fetch).then(|| now.after((waited / 8).clamp(MIN_INTERVAL, MAX_PAUSE)));
-        (last.cause, last.failure) = (Some(cause), Some(recorded(&text)));
+        last.cause = Some(cause);
+        last.failure = Some(recorded(&text));
     }
     match (last.phase, &follow.released) {
-        (Phase::Held, Some(same)) => (last.cause, last.failure) = (same.cause.clone(), same.failure.clone()),
+        (Phase::Held, Some(same)) => {
+            last.cause = same.cause.clone();
+            last.failure = same.failure.clone();
+        }
         _ => last.phase = Phase::Ended,
     }
     if last.cause == Some(Cause::Interrupted) {
@@ -198,6 +206,6 @@ pub(super) fn pause(follow: &Follow, looked_at: Timestamp) -> Option<Duration> {
 }
 
 fn recorded(text: &str) -> String {
-    let text = Vec::from_iter(text.lines().map(printable)).join("\n");
+    let text = text.lines().map(printable).collect::<Vec<_>>().join("\n");
     if text.len() > MAX_TEXT { format!("{}…", &text[..text.floor_char_boundary(MAX_TEXT)]) } else { text }
 }

@@ -56,7 +56,8 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Verifier<H> {
 
     pub(super) fn new(secret: String, header: H) -> Self {
         let context = |key: &[u8]| hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
-        let (body, mut message) = (context(secret.as_bytes()), context(&signing_key(&secret)));
+        let body = context(secret.as_bytes());
+        let mut message = context(&signing_key(&secret));
         let [id, time] = ["webhook-id", "webhook-timestamp"].map(|name| header(name).unwrap_or_default());
         message.update(format!("{id}.{time}.").as_bytes());
         Self { secret, header, field: body.clone(), body, form: FormDecoder::default(), message }
@@ -66,7 +67,7 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Verifier<H> {
         self.body.update(part);
         self.message.update(part);
         if self.is_form() {
-            self.field.update(&Vec::from_iter(part.iter().filter_map(|byte| self.form.decode(*byte))));
+            self.field.update(&part.iter().filter_map(|byte| self.form.decode(*byte)).collect::<Vec<_>>());
         }
     }
 
@@ -75,8 +76,8 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Verifier<H> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.secret.as_bytes());
         let is_equal = |a: &[u8], b: &[u8]| hmac::verify(&key, a, hmac::sign(&key, b).as_ref()).is_ok();
         let is_form = self.is_form();
-        let (header, [body, field, message]) =
-            (self.header, [self.body, self.field, self.message].map(hmac::Context::sign));
+        let header = self.header;
+        let [body, field, message] = [self.body, self.field, self.message].map(hmac::Context::sign);
         let signatures = SIGNATURES.into_iter().filter_map(&header);
         let mut signatures = signatures.filter_map(|text| hex::decode(text.trim_start_matches("sha256=")).ok());
         let standard = header("webhook-signature").unwrap_or_default().split(' ');

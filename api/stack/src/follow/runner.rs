@@ -112,7 +112,9 @@ impl Looker {
                 Changed::Some(objects) => objects.iter().any(|object| matches!(object, ObjectId::Document(_))),
             })
         });
-        let (mut jobs, mut leads, mut ticks) = (BTreeMap::<String, Job>::new(), false, tokio::time::interval(TICK));
+        let mut jobs = BTreeMap::<String, Job>::new();
+        let mut leads = false;
+        let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -160,7 +162,8 @@ impl Looker {
                     continue;
                 }
             };
-            let (start, looked_at) = (Instant::now(), self.now());
+            let start = Instant::now();
+            let looked_at = self.now();
             loop {
                 let due = deployment::pause(&follow, looked_at).and_then(|pause| start.checked_add(pause));
                 tokio::select! {

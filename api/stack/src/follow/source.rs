@@ -74,7 +74,8 @@ pub(super) fn changed(old: Option<&Source>, request: &FollowRequest) -> Result<S
         new.environment.clone_from(&old.environment);
     }
     let [before, now] = [old, &new].map(|source| address(source).map_err(|error| error.to_string()));
-    let (before, now) = (before?, now?);
+    let before = before?;
+    let now = now?;
     let is_same_host = before.host == now.host && matches!(now.scheme, GitScheme::Https | GitScheme::Ssh);
     // `https://USER@HOST` alone would be read as a token.
     let has_no_password = new.password.0.is_empty() || (new.user.is_empty() && new.password.0 == old.user);
@@ -146,7 +147,10 @@ fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source,
     if files.len() > MAX_FILES {
         return Err(format!("at most {MAX_FILES} files are applied: name their directory"));
     }
-    let (url, user, password, ssh_key) = (url.into(), user.into(), Confidential(password), Confidential(ssh_key));
+    let url = url.into();
+    let user = user.into();
+    let password = Confidential(password);
+    let ssh_key = Confidential(ssh_key);
     let source =
         Source { url, user, branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment };
     address(&source).map(|_| source).map_err(|error| error.to_string())

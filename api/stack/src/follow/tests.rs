@@ -36,7 +36,8 @@ fn addresses_and_files_of_the_manager_are_refused() {
         assert!(read(url).is_err(), "{url}");
     }
     let with = |file: &str, branch: &str| {
-        let (url, files) = ("https://git.example/a".into(), vec![file.into()]);
+        let url = "https://git.example/a".into();
+        let files = vec![file.into()];
         source(FollowRequest { url, files, branch: branch.into(), ..FollowRequest::default() }).is_ok()
     };
     assert_eq!([with("./deploy/a.yml", "release/1"), with("/etc/a", ""), with("a/../../b", "")], [true, false, false]);
@@ -123,7 +124,8 @@ impl Leader {
 
     /// Whether a deployment begins.
     fn look(&mut self, head: &str) -> bool {
-        let (before, head) = (self.follow.clone(), Head { commit: head.into(), known_hosts: "first key".into() });
+        let before = self.follow.clone();
+        let head = Head { commit: head.into(), known_hosts: "first key".into() };
         self.follow = looked(before.clone(), &before, Ok(head), self.now);
         self.follow.current != before.current
     }
@@ -183,7 +185,8 @@ fn a_revert_overtakes_a_release_and_is_not_taken_for_a_rolled_back_one() {
 #[test]
 fn the_result_of_a_replaced_or_failed_release_is_held_until_a_retry() {
     for cause in [None, Some(Cause::Release)] {
-        let (mut leader, result) = (Leader::new(), Some(Digest::of(b"one")));
+        let mut leader = Leader::new();
+        let result = Some(Digest::of(b"one"));
         leader.look("a");
         leader.accept("one");
         leader.end(cause.clone());

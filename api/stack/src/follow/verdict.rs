@@ -63,10 +63,13 @@ pub async fn of(
 async fn explained(backend: &Backend, stack: &str, failure: &release::Failure) -> String {
     let mut lines = vec![failure.to_string()];
     if failure.task.is_some() {
-        let (stacks, service) = (vec![stack.to_owned()], Some(failure.service.clone()));
+        let stacks = vec![stack.to_owned()];
+        let service = Some(failure.service.clone());
         let found = backend.failures(&HistoryQuery { stacks, service, ..HistoryQuery::default() }).await;
         let output = found.ok().and_then(|mut found| found.failures.pop()).map(|last| last.lines).unwrap_or_default();
-        lines.extend((!output.is_empty()).then(|| "  the last lines of its log:".to_owned()));
+        if !output.is_empty() {
+            lines.push("  the last lines of its log:".to_owned());
+        }
         lines.extend(
             output[output.len().saturating_sub(LOG_LINES)..].iter().map(|line| format!("    {}", line.trim_end())),
         );

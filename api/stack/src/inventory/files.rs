@@ -33,7 +33,8 @@ pub fn locate(
     let first = name.path.split('/').next().unwrap_or_default();
     if let Some(all) = entries.iter_mut().find(|one| matches!(one.kind, StorageKind::Anonymous(_)) && one.is_in(first))
     {
-        (all.name, all.kind) = (first.to_owned(), StorageKind::Volume(first.to_owned()));
+        all.name = first.to_owned();
+        all.kind = StorageKind::Volume(first.to_owned());
     }
     let Some((storage, path)) = find(&entries, &name.path) else {
         let text =
@@ -51,8 +52,8 @@ pub fn locate(
         return Err(refused("it is being moved or restored".into()));
     }
     let places = places(state, storage)?.into_iter().filter_map(|(node, root)| Some((state.node(node)?, root)));
-    let mut places = Vec::from_iter(places);
-    let hosts = listed(&Vec::from_iter(places.iter().map(|(node, _)| node.description.hostname.clone())), "and");
+    let mut places: Vec<_> = places.into_iter().collect();
+    let hosts = listed(&places.iter().map(|(node, _)| node.description.hostname.clone()).collect::<Vec<_>>(), "and");
     places.retain(|(node, _)| name.node.as_ref().is_none_or(|name| *name == node.description.hostname));
     match &places[..] {
         [(node, root)] if node.state == NodeState::Ready => {
@@ -71,10 +72,10 @@ pub fn locate(
 fn find<'a>(entries: &'a [Storage], given: &str) -> Option<(&'a Storage, String)> {
     let mut parts = given.split('/');
     let first = parts.next()?;
-    let clean = Vec::from_iter([first].into_iter().chain(parts.filter(|part| !["", "."].contains(part)))).join("/");
+    let clean = [first].into_iter().chain(parts.filter(|part| !["", "."].contains(part))).collect::<Vec<_>>().join("/");
     let relative = (!["", ".", "..", "~"].contains(&first)).then(|| format!("./{clean}"));
     [clean].into_iter().chain(relative).find_map(|path| {
-        let around = Vec::from_iter(entries.iter().filter_map(|entry| Some((entry, below(&entry.name, &path)?))));
+        let around: Vec<_> = entries.iter().filter_map(|entry| Some((entry, below(&entry.name, &path)?))).collect();
         let innermost = around.iter().max_by_key(|(entry, _)| entry.name.len())?;
         // A container of the outer folder can replace the inner one by a link.
         let outermost = around.iter().filter(|one| on_node(one).is_some() && on_node(one) == on_node(innermost));
@@ -102,7 +103,7 @@ fn places(state: &dyn ClusterState, storage: &Storage) -> Result<Vec<(NodeId, Fi
         StorageKind::Volume(_) | StorageKind::Anonymous(_) => FileRoot::Volume,
     };
     let records = state.volumes().into_iter().filter(|record| storage.is_in(record.name()));
-    let mut places = Vec::from_iter(records.map(|record| (record.owner, root(record.name().to_owned()))));
+    let mut places: Vec<_> = records.map(|record| (record.owner, root(record.name().to_owned()))).into_iter().collect();
     if places.is_empty() {
         for (node, names) in reported(state, storage) {
             places.extend(names.into_iter().map(|name| (node, root(name))));

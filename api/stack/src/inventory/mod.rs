@@ -45,11 +45,12 @@ pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackE
             users.entry(storage.key().to_owned()).or_default().insert(service.spec.annotations.name.clone());
         }
     }
-    let (records, hostname) = (state.volumes(), |node: NodeId| Some(state.node(node)?.description.hostname.clone()));
+    let records = state.volumes();
+    let hostname = |node: NodeId| Some(state.node(node)?.description.hostname.clone());
     let others = of_others(state, stack);
     let show = |storage: Storage| {
         let owners = records.iter().filter(|record| storage.is_in(record.name()));
-        let mut nodes = BTreeSet::from_iter(owners.map(|record| record.owner_name.clone()));
+        let mut nodes: BTreeSet<_> = owners.map(|record| record.owner_name.clone()).into_iter().collect();
         if let StorageKind::NodePath { node, .. } = &storage.kind {
             nodes.extend(node.and_then(hostname));
         } else if nodes.is_empty() {
@@ -138,7 +139,7 @@ async fn forget_volumes(control: &dyn ControlPlane, storage: &Storage) -> Result
         let next = changes.next().await;
         state = next.ok_or_else(|| refused(&storage.name, "a node still reports its volume; try again"))?.state;
     }
-    for volume in BTreeSet::from_iter(copies(&*state, storage).into_values().flatten()) {
+    for volume in copies(&*state, storage).into_values().flatten().collect::<BTreeSet<_>>() {
         control.forget_volume(&volume).await?;
     }
     Ok(())

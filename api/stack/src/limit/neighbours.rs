@@ -27,7 +27,8 @@ fn with_neighbour() -> Cluster {
 
 /// Applies the file if the token may. Returns the refusal.
 fn apply(cluster: &mut Cluster, file: &str) -> String {
-    let (request, limit) = (cluster.request(file), StackLimit::of_token([cluster.stack.to_owned()]));
+    let request = cluster.request(file);
+    let limit = StackLimit::of_token([cluster.stack.to_owned()]);
     let checked = limit.check_request(&request, &*cluster.state()).and_then(|()| {
         let changes = cluster.decide(&request).apply.map(|apply| apply.changes).unwrap_or_default();
         limit.check_changes(cluster.stack, &changes, &*cluster.state())
@@ -44,7 +45,7 @@ fn effects(cluster: &Cluster) -> (Vec<ServiceSpec>, Option<Policy>, Vec<String>)
             || spec.ports().any(|port| port.published == Some(30_001))
             || spec.mounts().any(|mount| mount.source == "demo_admin_data")
     };
-    let specs = Vec::from_iter(cluster.services().iter().map(|service| service.spec.clone()));
+    let specs: Vec<_> = cluster.services().iter().map(|service| service.spec.clone()).collect();
     let users = specs.iter().filter(|spec| reaches(spec)).map(|spec| spec.annotations.name.clone()).collect();
     (
         specs.into_iter().filter(|spec| spec.annotations.is_of(STACK)).collect(),
@@ -96,8 +97,8 @@ proptest! {
 
 #[test]
 fn a_token_has_its_own_volume_again_after_its_stack_was_removed() {
-    let (mut cluster, file) =
-        (with_neighbour(), "{services: {my_db: {image: x, volumes: ['v:/v']}}, volumes: {v: {}}}");
+    let mut cluster = with_neighbour();
+    let file = "{services: {my_db: {image: x, volumes: ['v:/v']}}, volumes: {v: {}}}";
     assert_eq!(apply(&mut cluster, file), "");
     cluster.remove_service("demo_admin_my_db");
     cluster.pass(60);

@@ -133,7 +133,7 @@ mod tests {
         match (StackLimit { approved, ..StackLimit::of_repository(STACK, &*cluster.state()) })
             .check_request(&request, &*cluster.state())
         {
-            Err(StackError::NeedsRights(rights)) => Vec::from_iter(rights.into_iter().map(String::from)).join(" "),
+            Err(StackError::NeedsRights(rights)) => rights.into_iter().map(String::from).collect::<Vec<_>>().join(" "),
             other => other.err().map(|error| error.to_string()).unwrap_or_default(),
         }
     }

@@ -27,7 +27,8 @@ pub async fn look(
     if settings.branches.is_empty() {
         return Ok(());
     }
-    let (listed, state) = (deployer.other_branches(follow).await, control.current_state().await?);
+    let listed = deployer.other_branches(follow).await;
+    let state = control.current_state().await?;
     let followed = followed_branches(&*state, project, &follow.source);
     let heads = listed.map_err(|error| error.to_string()).and_then(|mut heads| {
         heads.retain(|branch, _| settings.matches(branch) && !followed.contains(branch));
@@ -57,7 +58,8 @@ pub async fn look(
 
 /// The branches of the repository that other environments follow, such as that of staging.
 fn followed_branches(state: &dyn ClusterState, project: &str, source: &Source) -> Vec<String> {
-    let (previews, documents) = (super::stacks(state, project), state.documents(&Kind::Follow.prefix()));
+    let previews = super::stacks(state, project);
+    let documents = state.documents(&Kind::Follow.prefix());
     let is_environment = |stack: &str| stack.starts_with(project) && !previews.contains(stack);
     // A document that cannot be read is a finding.
     let others =

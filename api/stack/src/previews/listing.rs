@@ -98,7 +98,7 @@ fn listed(state: &dyn ClusterState, all: &Previews, stack: &str, preview: &Previ
         None if is_asleep => (Phase::Sleeping, None),
         None => (Phase::Running, None),
     };
-    let routes = Vec::from_iter(services.iter().flat_map(|service| service.spec.forwarded_routes()));
+    let routes: Vec<_> = services.iter().flat_map(|service| service.spec.forwarded_routes()).collect();
     let urls = routes.iter().filter(|route| !route.host.is_empty() && !route.host.starts_with('*')).map(|route| {
         format!("{}://{}{}", if route.tls == Tls::None { "http" } else { "https" }, route.host, route.path)
     });

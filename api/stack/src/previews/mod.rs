@@ -52,7 +52,8 @@ pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>
         return Err(StackError::Invalid(format!("{stack:?} is not the name of a preview")));
     };
     let state = control.current_state().await?;
-    let (is_taken, now) = (is_taken(&*state, stack), state.now());
+    let is_taken = is_taken(&*state, stack);
+    let now = state.now();
     let previews = change(control, project, |previews| {
         places::take(previews, stack, is_taken, now).map_err(|why| format!("{stack} cannot begin: {why}"))
     })

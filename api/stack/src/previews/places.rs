@@ -42,12 +42,13 @@ pub fn looked(previews: &mut Previews, project: &str, heads: &Heads, is_taken: i
     let short = |commit: &String| commit.chars().take(COMMIT_DIGITS).collect::<String>();
     let mut known = previews.heads.take().unwrap_or_else(|| {
         // The stale branches of an old repository must not take the places of those that people work on.
-        let without = Vec::from_iter(heads.iter().filter(|(branch, _)| stack_of(previews, branch).is_none()));
+        let without: Vec<_> = heads.iter().filter(|(branch, _)| stack_of(previews, branch).is_none()).collect();
         let do_fit = without.len() as u64 <= free_places(previews);
         if do_fit { Heads::new() } else { without.into_iter().map(|(name, id)| (name.clone(), short(id))).collect() }
     });
     known.retain(|branch, _| heads.contains_key(branch));
-    (previews.waiting, previews.problem) = (BTreeMap::new(), None);
+    previews.waiting = BTreeMap::new();
+    previews.problem = None;
     for (branch, commit) in heads {
         if known.get(branch) == Some(&short(commit)) {
             continue;
@@ -86,7 +87,7 @@ fn stack_of<'a>(previews: &'a Previews, branch: &str) -> Option<&'a String> {
 /// The name that people expect, and one for the case that `fix/a` and `fix-a` both exist.
 fn names(branch: &str) -> [String; 2] {
     let words = branch.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let plain = Vec::from_iter(words).join("-").to_ascii_lowercase();
+    let plain = words.into_iter().collect::<Vec<_>>().join("-").to_ascii_lowercase();
     let digest = Digest::of(branch.as_bytes());
     let unique = format!("{:.length$}-{:.4}", plain, digest.hex(), length = MAX_NAME - 5).replace("--", "-");
     let unique = unique.trim_start_matches('-').to_owned();
@@ -96,7 +97,7 @@ fn names(branch: &str) -> [String; 2] {
 /// Ends those that have reached their age.
 pub fn expire(previews: &mut Previews, now: Timestamp) {
     let expired = previews.stacks.iter().filter(|(_, preview)| previews.ends_at(preview) <= now);
-    for stack in Vec::from_iter(expired.map(|(stack, _)| stack.clone())) {
+    for stack in expired.map(|(stack, _)| stack.clone()).into_iter().collect::<Vec<_>>() {
         previews.stacks.entry(stack).and_modify(|preview: &mut Preview| preview.is_ending = true);
     }
 }

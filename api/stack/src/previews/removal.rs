@@ -125,7 +125,7 @@ async fn remove_objects(backend: &Backend, stack: &str) -> Result<(), StackError
 async fn remove_documents(backend: &Backend, stack: &str, kinds: &[Kind]) -> Result<(), ControlError> {
     let control = backend.control()?;
     let state = control.current_state().await?;
-    for document in Vec::from_iter(kinds.iter().flat_map(|kind| state.documents(&kind.path(stack, "")))) {
+    for document in kinds.iter().flat_map(|kind| state.documents(&kind.path(stack, ""))).collect::<Vec<_>>() {
         or_gone(control.remove_document(document.id, Version(0)).await)?;
     }
     Ok(())

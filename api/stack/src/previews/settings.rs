@@ -94,8 +94,8 @@ impl SettingsChange {
     }
 
     pub(super) fn apply(&self, previews: &mut Previews) -> Result<(), String> {
-        let (Self { branches, from, copies_data, max, memory, idle, age, users }, own) =
-            (self.clone(), &mut previews.settings);
+        let Self { branches, from, copies_data, max, memory, idle, age, users } = self.clone();
+        let own = &mut previews.settings;
         if let Some(branches) = branches.filter(|branches| *branches != own.branches) {
             own.branches = branches;
             (previews.heads, previews.waiting, previews.problem) = Default::default();

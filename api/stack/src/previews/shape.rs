@@ -90,12 +90,12 @@ fn let_sleep(spec: &mut ServiceSpec, idle: u64) {
 /// Closes them to search engines, and with the secret `users` to strangers.
 fn close_routes(spec: &mut ServiceSpec, users: Option<&str>) {
     skep_proto::settings::normalise_service(spec);
-    for name in BTreeSet::from_iter(spec.routing().names.clone()) {
+    for name in spec.routing().names.clone().into_iter().collect::<BTreeSet<_>>() {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
         let labels = &mut spec.annotations.labels;
         let headers = labels.entry(format!("{label}.response-headers")).or_default();
         let others = headers.lines().filter(|line| !line.to_ascii_lowercase().starts_with("x-robots-tag"));
-        *headers = Vec::from_iter(others.chain([NO_INDEX])).join("\n");
+        *headers = others.chain([NO_INDEX]).collect::<Vec<_>>().join("\n");
         labels.extend(users.map(|secret| (format!("{label}.basic-auth"), secret.to_owned())));
     }
 }
@@ -106,7 +106,8 @@ fn add_users(Request { wanted, contents, .. }: &mut Request, previews: &Previews
     contents.resize(wanted.files.len(), None);
     let declared = wanted.files.drain(..).zip(contents.drain(..));
     (wanted.files, *contents) = declared.filter(|(file, _)| !file.name.starts_with(&name)).unzip();
-    let (kind, key) = (FileKind::Secret, USERS.to_owned());
+    let kind = FileKind::Secret;
+    let key = USERS.to_owned();
     wanted.files.push(FileWanted { kind, key, name: name.clone(), is_named: false, has_content: true });
     contents.push(Some(FileContent {
         labels: [(STACK_LABEL.to_owned(), wanted.name.clone())].into(),
@@ -122,7 +123,7 @@ fn limit_memory(wanted: &mut Wanted, total: u64, state: &dyn ClusterState) {
         |spec: &ServiceSpec| spec.task.resources.limits.as_ref().map(|limits| limits.memory).filter(|bytes| *bytes > 0);
     let untouched = wanted.directives.inactive.iter().filter_map(|name| limit(&state.service_named(name)?.spec));
     let mut left = untouched.fold(i64::try_from(total).unwrap_or(i64::MAX), i64::saturating_sub);
-    let mut specs = Vec::from_iter(wanted.services.values_mut());
+    let mut specs: Vec<_> = wanted.services.values_mut().into_iter().collect();
     specs.sort_by_key(|spec| limit(spec).unwrap_or(i64::MAX));
     let count = i64::try_from(specs.len()).unwrap_or(i64::MAX);
     for (spec, sharing) in specs.into_iter().zip((1..=count).rev()) {

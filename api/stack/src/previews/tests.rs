@@ -77,9 +77,10 @@ fn other_patterns_end_previews_and_another_source_is_not_copied_unasked() {
     let data = SettingsChange { copies_data: Some(true), ..SettingsChange::default() };
     assert!(data.apply(&mut previews.clone()).unwrap_err().contains("--from"));
     SettingsChange { from: Some("shop-staging".into()), ..data }.apply(&mut previews).unwrap();
-    let (branches, from) = (Some(vec!["feature/*".into()]), Some("shop".into()));
+    let branches = Some(vec!["feature/*".into()]);
+    let from = Some("shop".into());
     SettingsChange { branches, from, ..SettingsChange::default() }.apply(&mut previews).unwrap();
-    let ending = Vec::from_iter(previews.stacks.iter().filter(|(_, one)| one.is_ending).map(|(stack, _)| stack));
+    let ending: Vec<_> = previews.stacks.iter().filter(|(_, one)| one.is_ending).map(|(stack, _)| stack).collect();
     assert_eq!((ending, previews.settings.copies_data), (vec![&"shop-pr-b".to_owned()], false));
 }
 
@@ -87,7 +88,8 @@ fn other_patterns_end_previews_and_another_source_is_not_copied_unasked() {
 fn a_preview_follows_its_branch_without_the_rights_of_its_project() {
     let source = Source { url: "git.test:shop".into(), is_admin: true, interval: 60, ..Source::default() };
     let parent = Follow { source, hook_secret: Confidential("of production".into()), ..Follow::default() };
-    let (branch, commit) = ("login".to_owned(), "1".to_owned());
+    let branch = "login".to_owned();
+    let commit = "1".to_owned();
     let mut own = branches::following(None, &parent, "shop-pr-login", (&branch, &commit));
     assert_eq!(
         own.source,
@@ -133,13 +135,13 @@ fn every_release_of_a_preview_is_small_closed_and_unprotected() {
     let mut request = cluster.request(FILE);
     shape(&mut request, &*cluster.state()).unwrap();
     assert_eq!(cluster.run(request).refusals, []);
-    let specs = Vec::from_iter(cluster.services().iter().map(|service| service.spec.clone()));
+    let specs: Vec<_> = cluster.services().iter().map(|service| service.spec.clone()).collect();
     let limits = specs.iter().map(|spec| spec.task.resources.limits.as_ref().unwrap().memory >> 20);
-    assert_eq!(Vec::from_iter(limits), [100, 300, 300, 300]);
+    assert_eq!(limits.into_iter().collect::<Vec<_>>(), [100, 300, 300, 300]);
     let [_, db, mails, web] = &specs[..] else { panic!("four services") };
     assert_eq!((web.mode, web.ports().count()), (ServiceMode::Replicated { replicas: 1 }, 0));
     assert!(web.routes().len() == 2 && web.routes().iter().all(|route| route.basic_auth.contains("preview-users")));
-    let headers = String::from_iter(web.route_labels().into_values());
+    let headers: String = web.route_labels().into_values().collect();
     assert!(
         headers.matches("noindex").count() == 2 && headers.contains("kept") && !headers.contains(": all"),
         "{headers}"

@@ -28,15 +28,16 @@ const RELEASE: Duration = Duration::from_secs(300);
 
 impl Run {
     pub async fn back_up(&self, target: &str, is_scheduled: bool) -> Result<(), StackError> {
-        let (work, stack) = (self.work()?, &*self.stack);
+        let work = self.work()?;
+        let stack = &*self.stack;
         let access = work.access(target, REPOSITORY)?;
         // Those of an earlier leader belong to a release that only it knew.
         work.cancel_parts(stack).await?;
         self.wait_for_rest().await?;
         self.change_job(|job| job.stage = Stage::Saving).await?;
         let state = self.control.current_state().await?;
-        let (mut point, policy) =
-            (Point::of(&*state, stack, |name| work.secret(name))?, state.policy(stack)?.unwrap_or_default());
+        let mut point = Point::of(&*state, stack, |name| work.secret(name))?;
+        let policy = state.policy(stack)?.unwrap_or_default();
         point.set_objects(self.save_objects(&state)?);
         if point.wanted.services.is_empty() && point.objects.is_none() {
             return Err(no_stack(stack));
@@ -58,7 +59,8 @@ impl Run {
         let mut all = work.repositories().list(&access, &latest).await.map_err(failed)?.backups;
         let sequence = self.now().0.max(all.last().map_or(0, |last| last.sequence + 1));
         if let Some(blobs) = self.save_images(&mut point, &access.target, sequence).await? {
-            (summary.size, summary.added) = (summary.size + blobs.size, summary.added + blobs.added);
+            summary.size = summary.size + blobs.size;
+            summary.added = summary.added + blobs.added;
             summary.parts.insert(IMAGES.to_owned(), point.blobs.insert(blobs.id).clone());
         }
         // The backups of an empty start must not expire those of the data before it.
@@ -86,7 +88,8 @@ impl Run {
         all.push(backup);
         self.update(|points| {
             points.history.conclude(Some(saved.clone()), None, !is_scheduled, self.now());
-            (points.history.lineage, points.sources) = (lineage.clone(), sources.clone());
+            points.history.lineage = lineage.clone();
+            points.sources = sources.clone();
             if is_scheduled || points.history.target.is_empty() {
                 points.history.target.clone_from(&access.target);
             }
@@ -99,7 +102,7 @@ impl Run {
                     .for_each(|old| super::garbage::add_point(points, &access.target, old));
             }
             points.job.iter_mut().for_each(|job| {
-                job.notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")));
+                job.notes = point.omitted.iter().map(|name| format!("{name} is not in the backup")).collect::<Vec<_>>();
                 job.notes.extend_from_slice(&warnings);
             });
         })
@@ -150,7 +153,9 @@ impl Run {
             |record: &Arc<ClusterVolume>| record.backup_run.as_ref().is_some_and(|own| own.sequence == sequence);
         let records =
             self.wait_for(|state| Some(state.volumes()).filter(|records| !records.iter().any(is_saving))).await?;
-        let (mut at, mut sources, mut failure) = (Timestamp(0), BTreeSet::new(), None);
+        let mut at = Timestamp(0);
+        let mut sources = BTreeSet::new();
+        let mut failure = None;
         let mut warnings = Vec::new();
         for part in &mut point.parts {
             let record = records.iter().find(|record| record.name() == part.record);
@@ -161,14 +166,16 @@ impl Run {
                 });
                 continue;
             };
-            (at, summary.size, summary.added) =
-                (at.max(saved.at), summary.size + saved.size, summary.added + saved.added);
+            at = at.max(saved.at);
+            summary.size = summary.size + saved.size;
+            summary.added = summary.added + saved.added;
             summary.parts.insert(repository_of(&part.record), saved.id.clone());
             sources.insert(history.lineage);
             if !saved.warning.is_empty() && !warnings.contains(&saved.warning) {
                 warnings.push(saved.warning);
             }
-            (part.backup, part.settings) = (saved.id, record.map(|record| record.settings.clone()).unwrap_or_default());
+            part.backup = saved.id;
+            part.settings = record.map(|record| record.settings.clone()).unwrap_or_default();
         }
         self.update(|points| {
             super::garbage::add(
@@ -206,13 +213,14 @@ impl Run {
         if self.control.state().points(&self.stack)?.history.next_verification().is_none_or(|at| at > self.now()) {
             return Ok(());
         }
-        let (work, mut damage) = (self.work()?, None);
+        let work = self.work()?;
+        let mut damage = None;
         for repository in [REPOSITORY].into_iter().chain(has_images.then_some(IMAGES)) {
             damage = damage.or(work.repositories().verify(&work.access(target, repository)?).await.err());
         }
         self.update(|points| {
-            (points.history.verified_at, points.history.damage) =
-                (self.now(), clip(damage.as_deref().unwrap_or_default()).to_owned())
+            points.history.verified_at = self.now();
+            points.history.damage = clip(damage.as_deref().unwrap_or_default()).to_owned();
         })
         .await
     }
@@ -220,7 +228,8 @@ impl Run {
 
 /// Adds the parts to the point, still without their backups.
 pub(super) fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy, target: &str) -> PointRun {
-    let (stack, (volumes, folders, live)) = (point.wanted.name.clone(), Default::default());
+    let stack = point.wanted.name.clone();
+    let (volumes, folders, live) = Default::default();
     let mut run = PointRun { stack, target: target.to_owned(), volumes, folders, live };
     for data in Copies::of(state).data(&run.stack, point.specs()) {
         let (record, node, folder) = match (data.place, policy.exclude.contains(&data.name)) {
@@ -237,7 +246,9 @@ pub(super) fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy,
                 continue;
             }
         };
-        run.live.extend(policy.live.contains(&data.name).then(|| record.clone()));
+        if policy.live.contains(&data.name) {
+            run.live.push(record.clone());
+        }
         let node = state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
         point.parts.push(Part { name: data.name, repository: record.clone(), record, folder, node, ..Part::default() });
     }

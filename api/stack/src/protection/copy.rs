@@ -84,7 +84,9 @@ pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
         original.credentials.iter().map(|(service, header)| (renamer.name(service), header.clone())).collect();
     point.completed = original.completed.iter().map(|service| renamer.name(service)).collect();
     point.stack = Stack { protection: Some(Policy::default()), has_foreign_images: true, ..Stack::new(to) };
-    (point.wanted, point.external_networks, point.followed) = (wanted, BTreeMap::new(), None);
+    point.wanted = wanted;
+    point.external_networks = BTreeMap::new();
+    point.followed = None;
     let apart =
         original.external_networks.keys().map(|name| format!("the copy has a network of its own in place of {name}"));
     let pods = had_pods.then(|| "the copy lacks the pods and claims of kubectl".to_owned());
@@ -153,7 +155,7 @@ impl Renamer<'_> {
             self.labels(&mut container.labels);
             container.mounts.iter_mut().for_each(|mount| self.mount(mount, &mut storage));
         }
-        storage.volumes = Vec::from_iter(BTreeSet::from_iter(storage.volumes));
+        storage.volumes = storage.volumes.into_iter().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>();
         spec.storage = (*storage != ServiceStorage::default()).then_some(storage);
         Ok(spec)
     }
@@ -180,7 +182,9 @@ impl Renamer<'_> {
         storage.relative.retain(|relative| relative.target != mount.target);
         storage.volumes.push(source.clone());
         let labels = [(STACK_LABEL.to_owned(), self.to.to_owned())].into();
-        (mount.kind, mount.source, mount.bind) = (MountKind::Volume, source, None);
+        mount.kind = MountKind::Volume;
+        mount.source = source;
+        mount.bind = None;
         mount.volume = Some(VolumeOptions { no_copy: true, subpath, labels, ..VolumeOptions::default() });
     }
 

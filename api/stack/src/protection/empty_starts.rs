@@ -43,7 +43,9 @@ impl EmptyStarts {
             for target in &cluster.backup_targets {
                 let key = (record.id, target.name.clone());
                 let question = earlier.remove(&key).unwrap_or_else(|| {
-                    let (control, turns, record) = (Arc::clone(control), Arc::clone(&self.turns), Arc::clone(&record));
+                    let control = Arc::clone(control);
+                    let turns = Arc::clone(&self.turns);
+                    let record = Arc::clone(&record);
                     let question = Question { control, record, namespace: namespace.clone(), target: key.1.clone() };
                     AbortOnDropHandle::new(skep_io::task::spawn(question.until_answered(turns)))
                 });
@@ -76,8 +78,11 @@ impl Question {
         for volume in [name.to_owned()].into_iter().chain(predecessor(name)) {
             let BackupList { backups, .. } = self.control.protect()?.backups(Some(&volume), &self.target).await?;
             let Some(last) = backups.iter().rfind(|backup| backup.at < self.record.meta.created_at) else { continue };
-            let (target, id, is_part) = (self.target.clone(), last.id.clone(), last.lineage == PART_LINEAGE);
-            let (found, state) = (EarlierBackup { target, volume, id, is_part }, self.control.state());
+            let target = self.target.clone();
+            let id = last.id.clone();
+            let is_part = last.lineage == PART_LINEAGE;
+            let found = EarlierBackup { target, volume, id, is_part };
+            let state = self.control.state();
             let mut new = state.volumes();
             new.retain(|record| has_started_empty(record, state.now()));
             let record = |points: &mut Points| {

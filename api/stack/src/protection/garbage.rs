@@ -34,7 +34,8 @@ pub fn add_point(points: &mut Points, target: &str, point: &Backup) {
 
 impl Run {
     pub async fn remove(&self, target: &str, id: &str) -> Result<(), StackError> {
-        let (_shared, work) = (self.keeper.shared.lock().await, self.work()?);
+        let _shared = self.keeper.shared.lock().await;
+        let work = self.work()?;
         let all = work.repositories().list(&work.access(target, REPOSITORY)?, id).await.map_err(failed)?.backups;
         // The parts of a damaged one are not known.
         let point = all
@@ -51,7 +52,8 @@ impl Run {
 
     /// `latest` has the parts of the newest point. The caller holds the lock of the shared repositories.
     pub async fn collect(&self, latest: &BTreeMap<String, String>) -> Result<(), StackError> {
-        let (state, work) = (self.control.current_state().await?, self.work()?);
+        let state = self.control.current_state().await?;
+        let work = self.work()?;
         let Points { garbage, history, .. } = state.points(&self.stack)?;
         let last = history.last.unwrap_or_default().id;
         for one in garbage {
@@ -62,9 +64,8 @@ impl Run {
                 }
                 // A point may have been written although its job did not learn that.
                 let points = work.repositories().list(&access, &last).await.map_err(failed)?.backups;
-                let needed = BTreeSet::from_iter(
-                    points.iter().filter_map(Summary::of).flat_map(|summary| summary.parts.into_values()),
-                );
+                let needed: BTreeSet<_> =
+                    points.iter().filter_map(Summary::of).flat_map(|summary| summary.parts.into_values()).collect();
                 for (repository, id) in one.parts.clone().into_iter().filter(|(_, id)| !needed.contains(id)) {
                     let removal = Removal { id, latest: latest.get(&repository).cloned().unwrap_or_default() };
                     self.remove_backup(&work.access(&one.target, &repository)?, removal).await?;
@@ -77,7 +78,8 @@ impl Run {
 
     /// It may be gone already.
     async fn remove_backup(&self, access: &RepositoryAccess, removal: Removal) -> Result<(), StackError> {
-        let (work, id) = (self.work()?, removal.id.clone());
+        let work = self.work()?;
+        let id = removal.id.clone();
         let Catalog { backups, damaged } = work.repositories().list(access, &id).await.map_err(failed)?;
         if backups.iter().any(|backup| backup.id == id) || damaged.iter().any(|backup| backup.id == id) {
             work.repositories().remove(access, removal).await.map_err(failed)?;

@@ -25,8 +25,8 @@ pub fn present(point: &Point, state: &dyn ClusterState) -> Result<BTreeMap<Strin
     }
     for service in services(state, &point.wanted.name).iter().filter(|service| !service.spec.is_of_kubectl()) {
         let name = &service.spec.annotations.name;
-        let guarded =
-            Vec::from_iter(service.routes().iter().filter(|route| route.has_guard()).map(route::Route::address));
+        let guarded: Vec<_> =
+            service.routes().iter().filter(|route| route.has_guard()).map(route::Route::address).collect();
         let had_one = |spec: &&ServiceSpec| spec.routes().iter().any(|route| guarded.contains(&route.address()));
         let heir = point.wanted.services.values().find(had_one).or(point.wanted.services.get(name));
         if let Some(heir) = heir
@@ -54,7 +54,7 @@ pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String
         }
     }
     // These names have their versions, and must not stand for the content of the backup.
-    for secret in BTreeSet::from_iter(present.values().flat_map(route::secrets)) {
+    for secret in present.values().flat_map(route::secrets).collect::<BTreeSet<_>>() {
         let file = FileWanted {
             kind: FileKind::Secret,
             key: secret.to_owned(),

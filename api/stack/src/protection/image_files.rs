@@ -75,7 +75,7 @@ impl Run {
         let Some((backend, folder)) = &self.keeper.engine else { return Ok(None) };
         let save = async {
             let state = self.control.state();
-            for image in BTreeSet::from_iter(point.specs().flat_map(|spec| spec.task.images()).map(str::to_owned)) {
+            for image in point.specs().flat_map(|spec| spec.task.images()).map(str::to_owned).collect::<BTreeSet<_>>() {
                 if skep_proto::reference::is_builtin(&image) {
                     continue;
                 }
@@ -100,8 +100,8 @@ impl Run {
             if point.images.is_empty() {
                 return Ok(None);
             }
-            let (work, backup) =
-                (self.work()?, Backup { sequence, at: self.now(), lineage: PART_LINEAGE.into(), ..Backup::default() });
+            let work = self.work()?;
+            let backup = Backup { sequence, at: self.now(), lineage: PART_LINEAGE.into(), ..Backup::default() };
             let (backup, pruned) = work
                 .repositories()
                 .store(&work.access(target, IMAGES)?, Content::Folder(folder.clone()), backup, Retention::default())
@@ -129,7 +129,8 @@ impl Run {
         }
         let _shared = self.keeper.shared.lock().await;
         let restore = async {
-            let (work, blobs) = (self.work()?, folder.join("blobs"));
+            let work = self.work()?;
+            let blobs = folder.join("blobs");
             work.repositories()
                 .fetch(&work.access(target, IMAGES)?, id, blobs.clone())
                 .await
@@ -147,29 +148,31 @@ impl Run {
     /// To its node, a restored image looks like a pulled one.
     pub async fn record_images(&self, point: &Point) -> Result<(), StackError> {
         let known = self.control.current_state().await?.local_images()?.images;
-        let new = BTreeMap::from_iter(
-            point
-                .images
-                .keys()
-                .filter(|image| !known.contains_key(*image))
-                .map(|image| (image.clone(), Some(ImageCopies::default()))),
-        );
+        let new: BTreeMap<_, _> = point
+            .images
+            .keys()
+            .filter(|image| !known.contains_key(*image))
+            .map(|image| (image.clone(), Some(ImageCopies::default())))
+            .into_iter()
+            .collect();
         if new.is_empty() { Ok(()) } else { images::record(&*self.control, &new).await }
     }
 }
 
 /// Returns the digest of the manifest.
 async fn export(backend: &Backend, node: NodeId, shared: &SharedManifest, folder: &Path) -> io::Result<Digest> {
-    let (Manifest { config, layers }, own) = (serde_json::from_slice(&shared.manifest)?, Digest::of(&shared.manifest));
+    let Manifest { config, layers } = serde_json::from_slice(&shared.manifest)?;
+    let own = Digest::of(&shared.manifest);
     fs::write(folder.join(own.to_string()), &shared.manifest).await?;
     let index = shared.index.as_ref().map(|index| index.parse::<Digest>()).transpose().map_err(io::Error::other)?;
-    for digest in Vec::from_iter(layers.into_iter().chain([config]).map(|blob| blob.digest).chain(index)) {
+    for digest in layers.into_iter().chain([config]).map(|blob| blob.digest).chain(index).collect::<Vec<_>>() {
         let path = folder.join(digest.to_string());
         if fs::try_exists(&path).await? {
             continue;
         }
         let mut parts = backend.remote.image_blob(node, &digest.to_string(), 0).await.map_err(io::Error::other)?;
-        let (mut file, mut hasher) = (fs::File::create(path).await?, Sha256::new());
+        let mut file = fs::File::create(path).await?;
+        let mut hasher = Sha256::new();
         while let Some(part) = parts.try_next().await? {
             hasher.update(&part);
             file.write_all(&part).await?;

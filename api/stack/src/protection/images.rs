@@ -41,10 +41,13 @@ pub struct ImageKeeper {
 
 impl ImageKeeper {
     pub fn look(&mut self, backend: &Backend, state: &dyn ClusterState) {
-        let (services, mut hasher) = (state.services(), DefaultHasher::new());
-        let images = BTreeSet::from_iter(
-            services.iter().flat_map(|service| service.spec.task.images()).filter(|image| image.contains('@')),
-        );
+        let services = state.services();
+        let mut hasher = DefaultHasher::new();
+        let images: BTreeSet<_> = services
+            .iter()
+            .flat_map(|service| service.spec.task.images())
+            .filter(|image| image.contains('@'))
+            .collect();
         let record = state
             .document(&skep_proto::model::document::Kind::Images.path("", LocalImages::NAME))
             .map(|document| document.meta.version.0);
@@ -78,10 +81,12 @@ impl Settled {
 }
 
 async fn keep(backend: Backend, mut changes: watch::Receiver<u64>) {
-    let (mut settled, mut since) = (Settled::default(), tokio::time::Instant::now());
+    let mut settled = Settled::default();
+    let mut since = tokio::time::Instant::now();
     loop {
         if since.elapsed() >= INTERVAL.1 {
-            (settled, since) = (Settled::default(), tokio::time::Instant::now());
+            settled = Settled::default();
+            since = tokio::time::Instant::now();
         }
         let is_complete = pass(&backend, &mut settled).await.unwrap_or_else(|error| {
             tracing::info!(%error, "the copies of images are not recorded");
@@ -95,7 +100,8 @@ async fn keep(backend: Backend, mut changes: watch::Receiver<u64>) {
 async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackError> {
     let control = backend.control()?;
     let state = control.current_state().await?;
-    let (view, known) = (Arc::clone(&state), state.local_images()?.images);
+    let view = Arc::clone(&state);
+    let known = state.local_images()?.images;
     let needed = skep_io::task::spawn_blocking(move || needed(&*view)).await.map_err(crate::stacks::internal)?;
     settled.among(keepers(&*state));
     let unneeded = forget_unneeded(&needed, &known, &mut settled.images);
@@ -138,7 +144,7 @@ fn forget_unneeded(
     known: &BTreeMap<String, ImageCopies>,
     settled: &mut BTreeSet<String>,
 ) -> BTreeMap<String, Option<ImageCopies>> {
-    let needed = BTreeSet::from_iter(needed.iter().map(|(image, _)| image.as_str()));
+    let needed: BTreeSet<_> = needed.iter().map(|(image, _)| image.as_str()).collect();
     settled.retain(|image| needed.contains(image.as_str()));
     known.keys().filter(|image| !needed.contains(image.as_str())).map(|image| (image.clone(), None)).collect()
 }
@@ -169,10 +175,8 @@ fn needed(state: &dyn ClusterState) -> Vec<(String, Option<String>)> {
             .images()
             .map(|image| (image.to_owned(), service.spec.annotations.labels.get(STACK_LABEL).cloned()))
     });
-    let (kept, mut seen) = (
-        crate::kept_images::with_stacks(state).into_iter().map(|(image, stack)| (image, Some(stack))),
-        BTreeSet::new(),
-    );
+    let kept = crate::kept_images::with_stacks(state).into_iter().map(|(image, stack)| (image, Some(stack)));
+    let mut seen = BTreeSet::new();
     running.chain(kept).filter(|(image, _)| can_copy(image) && seen.insert(image.clone())).take(MAX_IMAGES).collect()
 }
 
@@ -195,9 +199,9 @@ pub async fn holders(
 ) -> Result<Vec<(NodeId, SharedManifest)>, StackError> {
     let recorded = state.local_images()?.images.remove(image).unwrap_or_default().nodes;
     let users = state.services().into_iter().filter(|service| service.spec.task.images().any(|own| own == image));
-    let running =
-        BTreeSet::from_iter(users.flat_map(|service| state.tasks_of(service.id)).filter_map(|task| task.node));
-    let mut nodes = Vec::from_iter(state.nodes().into_iter().filter(|node| node.state == NodeState::Ready));
+    let running: BTreeSet<_> =
+        users.flat_map(|service| state.tasks_of(service.id)).filter_map(|task| task.node).collect();
+    let mut nodes: Vec<_> = state.nodes().into_iter().filter(|node| node.state == NodeState::Ready).collect();
     nodes.sort_by_key(|node| {
         (!recorded.contains(&node.id), node.manager.is_none(), !running.contains(&node.id), node.id)
     });
@@ -205,7 +209,7 @@ pub async fn holders(
     let ask = |node: NodeId| async move {
         Some((node, timeout(ANSWER, backend.remote.image(node, image, None)).await.ok()?.ok()?.manifest?))
     };
-    let questions = Vec::from_iter(nodes.iter().take(ASKED).map(|node| ask(node.id)));
+    let questions: Vec<_> = nodes.iter().take(ASKED).map(|node| ask(node.id)).collect();
     Ok(join_all(questions).await.into_iter().flatten().collect())
 }
 
@@ -230,8 +234,8 @@ async fn replicate(
     if nodes.is_empty() {
         return ImageCopies { nodes, error: "no node that is up has it".into() };
     }
-    let mut others =
-        Vec::from_iter(state.nodes().into_iter().filter(|node| can_keep(node) && !nodes.contains(&node.id)));
+    let mut others: Vec<_> =
+        state.nodes().into_iter().filter(|node| can_keep(node) && !nodes.contains(&node.id)).collect();
     // In a large cluster, images are looked for on managers.
     others.sort_by_key(|node| (node.manager.is_none(), node.id));
     let mut error = String::new();
@@ -280,20 +284,21 @@ mod tests {
     #[test]
     fn an_image_that_loses_its_entry_is_no_longer_settled() {
         let mut settled = BTreeSet::from(["kept", "removed"].map(str::to_owned));
-        let known = BTreeMap::from_iter(settled.iter().map(|image| (image.clone(), ImageCopies::default())));
+        let known: BTreeMap<_, _> = settled.iter().map(|image| (image.clone(), ImageCopies::default())).collect();
         let changes = forget_unneeded(&[("kept".to_owned(), None)], &known, &mut settled);
         assert_eq!(changes, BTreeMap::from([("removed".to_owned(), None)]));
-        assert_eq!(Vec::from_iter(settled), ["kept"]);
+        assert_eq!(settled.into_iter().collect::<Vec<_>>(), ["kept"]);
     }
 
     #[test]
     fn an_image_that_no_node_had_is_looked_for_again_when_a_node_returns() {
-        let (stayed, returned) = (NodeId(1), NodeId(2));
+        let stayed = NodeId(1);
+        let returned = NodeId(2);
         let images = BTreeSet::from(["found", "unfound"].map(str::to_owned));
         let mut settled = Settled { images, unfound: ["unfound".to_owned()].into(), nodes: vec![stayed] };
         settled.among(vec![stayed]);
         assert_eq!(settled.images.len(), 2);
         settled.among(vec![stayed, returned]);
-        assert_eq!(Vec::from_iter(settled.images), ["found"]);
+        assert_eq!(settled.images.into_iter().collect::<Vec<_>>(), ["found"]);
     }
 }

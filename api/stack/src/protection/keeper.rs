@@ -89,8 +89,11 @@ impl Keeper {
     }
 
     async fn lead(self: &Arc<Self>, control: Arc<dyn ControlPlane>, term: u64) {
-        let (mut runs, mut images, mut looked) = (BTreeMap::new(), ImageKeeper::default(), None);
-        let (mut empty_starts, mut previews) = (EmptyStarts::default(), Removals::default());
+        let mut runs = BTreeMap::new();
+        let mut images = ImageKeeper::default();
+        let mut looked = None;
+        let mut empty_starts = EmptyStarts::default();
+        let mut previews = Removals::default();
         while self.leading().is_some_and(|(present, own)| own == term && Arc::ptr_eq(&present, &control)) {
             // Schedules have whole minutes.
             let state = control.state();
@@ -108,7 +111,8 @@ impl Keeper {
                     let Some(job) = document.read::<Points>().ok().and_then(|points| points.running().cloned()) else {
                         continue;
                     };
-                    let (stack, number) = (document.namespace().to_owned(), job.number);
+                    let stack = document.namespace().to_owned();
+                    let number = job.number;
                     let key = (stack.clone(), number, job.error.as_deref() == Some(CANCELLED));
                     let run = Run { keeper: Arc::clone(self), control: Arc::clone(&control), stack, number };
                     let task = earlier
@@ -126,7 +130,7 @@ impl Keeper {
             && state.document(&restored_path()).is_none();
         let kinds: &[Kind] = if may_write { &[Kind::Stack, Kind::Namespace, Kind::Points] } else { &[Kind::Points] };
         let documents = kinds.iter().flat_map(|kind| state.documents(&kind.prefix()));
-        let mut stacks = BTreeSet::from_iter(documents.map(|document| document.namespace().to_owned()));
+        let mut stacks: BTreeSet<_> = documents.map(|document| document.namespace().to_owned()).into_iter().collect();
         stacks.extend(state.documents(&format!("{}/", namespace::RESOURCE)).iter().map(|one| one.name().to_owned()));
         for stack in stacks {
             if let Err(error) = self.schedule_stack(control, state, &stack, may_write).await {
@@ -144,7 +148,8 @@ impl Keeper {
         stack: &str,
         may_write: bool,
     ) -> Result<(), StackError> {
-        let (before, now) = (state.points(stack)?, state.now());
+        let before = state.points(stack)?;
+        let now = state.now();
         if before.running().is_some() {
             return Ok(());
         }
@@ -160,7 +165,8 @@ impl Keeper {
             let next = control.protect()?.points().next_run(&points.history, &protection).map_err(failed)?;
             let is_first = points.history.scheduled_since.0 == 0;
             if is_first {
-                (points.history.scheduled_since, points.history.decided_at) = (now, now);
+                points.history.scheduled_since = now;
+                points.history.decided_at = now;
             }
             let is_due =
                 if is_first { state.document(&Stack::path(stack)).is_some() } else { next.is_some_and(|at| at <= now) };
@@ -169,7 +175,8 @@ impl Keeper {
                 points.begin(Work::Backup { target: target_of(&**state, stack, "")?, is_scheduled: true });
             }
         } else if points.history.scheduled_since.0 > 0 {
-            (points.history.scheduled_since, points.history.failure) = (Timestamp(0), None);
+            points.history.scheduled_since = Timestamp(0);
+            points.history.failure = None;
         }
         if points != before {
             change(control, stack, |stored| {
@@ -214,8 +221,11 @@ impl Run {
         match done {
             Err(error) if is_temporary(&error) => return Err(error),
             Err(error) => {
-                self.change_job(|job| (job.stage, job.error) = (Stage::Ending, Some(clip(&chain(&error)).to_owned())))
-                    .await?
+                self.change_job(|job| {
+                    job.stage = Stage::Ending;
+                    job.error = Some(clip(&chain(&error)).to_owned());
+                })
+                .await?
             }
             Ok(()) => {}
         }

@@ -56,7 +56,8 @@ pub const CANCELLED: &str = "it was cancelled";
 /// # Errors
 /// For an invalid policy, and for an unknown stack.
 pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy: Policy) -> Result<(), StackError> {
-    let (state, work) = (control.current_state().await?, control.protect()?.points());
+    let state = control.current_state().await?;
+    let work = control.protect()?.points();
     policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
     let next_run = work.next_run(&BackupHistory::default(), &policy.protection());
     next_run.map_err(|error| StackError::Invalid(error.to_string()))?;
@@ -71,7 +72,7 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
         return Err(no_stack(stack));
     }
     let known = self::policy(&*state, Some(stack))?.unwrap_or_default();
-    let storage = Vec::from_iter(Exposure::of(&*state, stack).data.into_iter().map(|one| one.name));
+    let storage: Vec<_> = Exposure::of(&*state, stack).data.into_iter().map(|one| one.name).collect();
     if let Some(name) = policy
         .exclude
         .difference(&known.exclude)
@@ -111,7 +112,8 @@ pub fn exposure(state: &dyn ClusterState, stack: &str) -> Result<Exposure, Stack
 /// # Errors
 /// When the target cannot be read.
 pub async fn list(control: &dyn ControlPlane, stack: &str, target: &str) -> Result<BackupList, StackError> {
-    let (state, work) = (control.current_state().await?, control.protect()?.points());
+    let state = control.current_state().await?;
+    let work = control.protect()?.points();
     let access = work.access(&target_of(&*state, stack, target)?, points::REPOSITORY)?;
     let latest = state.points(stack)?.history.last.unwrap_or_default().id;
     Ok(access.list(work.repositories().list(&access, &latest).await.map_err(failed)?))
@@ -179,7 +181,8 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
 pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), StackError> {
     let cancel = |points: &mut Points| match &mut points.job {
         Some(job) if job.stage <= Stage::Fetching => {
-            (job.stage, job.error) = (Stage::Ending, Some(CANCELLED.into()));
+            job.stage = Stage::Ending;
+            job.error = Some(CANCELLED.into());
             Ok(())
         }
         Some(job) if job.stage != Stage::Ended => {
@@ -198,7 +201,8 @@ pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), Stack
 
 /// What a plan says about the protection that the stack has afterwards.
 pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<String>, StackError> {
-    let (name, before) = (&wanted.name, state.stack(&wanted.name)?);
+    let name = &wanted.name;
+    let before = state.stack(&wanted.name)?;
     let change = StackChange { storage: None, protection: wanted.directives.protection.clone() };
     let after = before.clone().with(change).protection;
     if after != before.protection {
@@ -214,7 +218,7 @@ pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<S
         return Ok(None);
     }
     // Data that the stack has already is a finding, and a label of a volume is a decision.
-    let mounts = Vec::from_iter(wanted.services.values().flat_map(ServiceSpec::mounts));
+    let mounts: Vec<_> = wanted.services.values().flat_map(ServiceSpec::mounts).collect();
     let has_labels = |volume: &str| {
         mounts
             .iter()
@@ -225,7 +229,7 @@ pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<S
     let present = data::storage(services(state, name).iter().map(|service| &service.spec));
     let mut new = data::storage(wanted.services.values());
     new.retain(|one| !one.volume().is_some_and(has_labels) && present.iter().all(|old| old.key() != one.key()));
-    let names = Vec::from_iter(new.into_iter().map(|one| one.name));
+    let names: Vec<_> = new.into_iter().map(|one| one.name).collect();
     Ok((!names.is_empty()).then(|| {
         format!("{} will have one copy: `skep stack protect {name}` adds a standby and backups", listed(&names, "and"))
     }))

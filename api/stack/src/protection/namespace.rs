@@ -45,7 +45,7 @@ impl Run {
         let key = |port: &PortConfig| {
             if port.mode == PublishMode::Ingress { Some((port.protocol, port.published?)) } else { None }
         };
-        let wanted = Vec::from_iter(point.pods.values().flat_map(ServiceSpec::ports).filter_map(key));
+        let wanted: Vec<_> = point.pods.values().flat_map(ServiceSpec::ports).filter_map(key).collect();
         let mut notes = Vec::new();
         for other in state.services().iter().filter(|service| !service.spec.annotations.is_of(&self.stack)) {
             for (_, port) in other.endpoint.ports.iter().filter_map(key).filter(|port| wanted.contains(port)) {

@@ -13,11 +13,13 @@ use super::services;
 /// The id of a node for the record of each part. Data stays on its present node if that is up; otherwise the parts that
 /// shared a node share one again.
 pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Result<BTreeMap<String, String>, String> {
-    let (stack, copies) = (&point.wanted.name, Copies::of(state));
+    let stack = &point.wanted.name;
+    let copies = Copies::of(state);
     // Where the point's specs have a folder counts only if the present ones do not have it.
     let present = copies.data(stack, services(state, stack).iter().map(|service| &service.spec));
     let data = [present, copies.data(stack, point.specs())].concat();
-    let (mut chosen, mut homeless) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut chosen = BTreeMap::new();
+    let mut homeless = BTreeMap::<_, Vec<_>>::new();
     for part in &point.parts {
         let owner = data.iter().filter_map(|one| one.place.source()).find(|(name, _)| **name == part.record);
         match owner.and_then(|(_, node)| state.node(node)) {
@@ -31,7 +33,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
             Some(_) | None => homeless.entry(&part.node).or_default().push(part),
         }
     }
-    let able = Vec::from_iter(state.nodes().into_iter().filter(|node| node.state == NodeState::Ready));
+    let able: Vec<_> = state.nodes().into_iter().filter(|node| node.state == NodeState::Ready).collect();
     for (hostname, parts) in homeless {
         let sibling =
             point.parts.iter().filter(|part| part.node == *hostname).find_map(|part| chosen.get(&part.record)).copied();
@@ -39,7 +41,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
         let namesake = unused().find(|node| node.description.hostname == *hostname);
         let users = point.specs().filter(|spec| parts.iter().any(|part| part.is_mounted_by(spec)));
         let of_replicas = point.parts.iter().filter(|part| users.clone().any(|spec| part.is_mounted_by(spec)));
-        let crowded = BTreeSet::from_iter(of_replicas.filter_map(|part| chosen.get(&part.record)));
+        let crowded: BTreeSet<_> = of_replicas.filter_map(|part| chosen.get(&part.record)).collect();
         let apart =
             || unused().next().or_else(|| able.iter().find(|node| !crowded.is_empty() && !crowded.contains(&node.id)));
         let preferred =
@@ -65,9 +67,12 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
 /// Refuses to stop a running service whose earlier spec no node would take, or not the one with its data.
 pub fn check(point: &Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) -> Result<(), String> {
     for (name, spec) in point.wanted.services.iter().chain(&point.pods) {
-        let nodes = Vec::from_iter(
-            point.parts.iter().filter(|part| part.is_mounted_by(spec)).filter_map(|part| node_of(part, chosen)),
-        );
+        let nodes: Vec<_> = point
+            .parts
+            .iter()
+            .filter(|part| part.is_mounted_by(spec))
+            .filter_map(|part| node_of(part, chosen))
+            .collect();
         let place = if nodes.is_empty() { "any node" } else { "the node of its data" };
         let runs = state.service_named(name).is_some_and(|service| state.task_counts(service.id).running > 0);
         if (runs || !nodes.is_empty())
@@ -107,7 +112,8 @@ pub fn node_of(part: &Part, chosen: &BTreeMap<String, String>) -> Option<NodeId>
 
 /// Replaces the nodes that the specs are tied to. A service that only read a path of nodes that are gone runs anywhere.
 pub fn adapt(point: &mut Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) {
-    let (Point { wanted, parts, nodes: hostnames, .. }, nodes) = (point, state.nodes());
+    let Point { wanted, parts, nodes: hostnames, .. } = point;
+    let nodes = state.nodes();
     let successor = |old: &NodeId| {
         let hostname = hostnames.get(&old.to_string());
         let same = nodes
@@ -127,7 +133,9 @@ pub fn adapt(point: &mut Point, chosen: &BTreeMap<String, String>, state: &dyn C
         storage.nodes = match (&storage.nodes[..], own) {
             ([], _) => Vec::new(),
             ([_], Some(own)) => vec![own],
-            (several, own) => Vec::from_iter(BTreeSet::from_iter(several.iter().filter_map(successor).chain(own))),
+            (several, own) => {
+                several.iter().filter_map(successor).chain(own).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
+            }
         };
     }
 }

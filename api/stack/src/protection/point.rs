@@ -87,10 +87,8 @@ impl Point {
         secret: impl Fn(&str) -> Option<SecretSpec>,
     ) -> Result<Self, StackError> {
         let last = crate::revisions::history(state, stack)?.revisions.pop().unwrap_or_default();
-        let (mut wanted, mut point) = (
-            Wanted { name: stack.to_owned(), ..last.wanted },
-            Self { format: FORMAT, revision: last.number, ..Self::default() },
-        );
+        let mut wanted = Wanted { name: stack.to_owned(), ..last.wanted };
+        let mut point = Self { format: FORMAT, revision: last.number, ..Self::default() };
         let own = Request { wanted: Wanted { name: stack.to_owned(), ..Wanted::default() }, ..Request::default() };
         let declared = std::mem::take(&mut wanted.services);
         for service in services(state, stack) {
@@ -98,13 +96,16 @@ impl Point {
                 point.pods.insert(service.spec.annotations.name.clone(), with_network_names(&service.spec, state));
                 continue;
             }
-            let (name, mut credentials) = (&service.spec.annotations.name, Credentials::default());
+            let name = &service.spec.annotations.name;
+            let mut credentials = Credentials::default();
             for image in service.spec.task.images() {
                 crate::credentials::for_image(&own, name, image, state)
                     .iter()
                     .for_each(|auth| credentials.insert(image, auth));
             }
-            point.credentials.extend((!credentials.is_empty()).then(|| (name.clone(), credentials.header())));
+            if !credentials.is_empty() {
+                point.credentials.push((name.clone(), credentials.header()));
+            }
             let nodes = service
                 .spec
                 .storage
@@ -119,9 +120,8 @@ impl Point {
             }
             wanted.services.insert(name.clone(), spec);
         }
-        let attached = BTreeSet::from_iter(
-            wanted.services.values().flat_map(|spec| &spec.task.networks).map(|network| &network.target),
-        );
+        let attached: BTreeSet<_> =
+            wanted.services.values().flat_map(|spec| &spec.task.networks).map(|network| &network.target).collect();
         for network in state.networks().iter().filter(|network| {
             attached.contains(&network.spec.annotations.name)
                 && !["host", "bridge", "none"].contains(&&*network.spec.annotations.name)
@@ -154,8 +154,10 @@ impl Point {
 
     /// Names lose their versions, as in a file: the restore finds or creates the version with that content.
     fn add_files(&mut self, wanted: Wanted, state: &dyn ClusterState, secret: impl Fn(&str) -> Option<SecretSpec>) {
-        let (configs, mut names, mut files) = (state.configs(), BTreeMap::new(), Vec::<FileWanted>::new());
-        for (kind, name) in BTreeSet::from_iter(wanted.references()) {
+        let configs = state.configs();
+        let mut names = BTreeMap::new();
+        let mut files = Vec::<FileWanted>::new();
+        for (kind, name) in wanted.references().into_iter().collect::<BTreeSet<_>>() {
             let found = match kind {
                 FileKind::Secret => secret(&name).map(|spec| (spec.annotations, spec.templating, spec.data.0)),
                 FileKind::Config => configs.iter().find(|config| config.spec.annotations.name == name).map(|config| {

@@ -31,10 +31,14 @@ impl Run {
             remove_snapshots(backend, &parts).await?;
             let fetched = self.fetch_snapshots(backend, &parts, &nodes).await;
             fetched.and(remove_snapshots(backend, &parts).await)?;
-            self.change_job(|job| (job.stage, job.nodes, job.notes) = (Stage::Replacing, nodes.clone(), notes.clone()))
-                .await?;
+            self.change_job(|job| {
+                job.stage = Stage::Replacing;
+                job.nodes = nodes.clone();
+                job.notes = notes.clone();
+            })
+            .await?;
         }
-        self.work()?.replace_parts(&Vec::from_iter(nodes.keys().cloned())).await?;
+        self.work()?.replace_parts(&nodes.keys().cloned().into_iter().collect::<Vec<_>>()).await?;
         let records = self.until_replaced().await?;
         let parts = nodes.into_keys().map(|record| Part { name: record.clone(), record, ..Part::default() });
         { parts }.find_map(|part| restore::failure(&records, &part)).map_or(Ok(()), |why| Err(failed(why)))
@@ -46,14 +50,15 @@ impl Run {
         parts: &[(Part, NodeId)],
         nodes: &BTreeMap<String, String>,
     ) -> Result<(), StackError> {
-        for node in BTreeSet::from_iter(parts.iter().map(|(_, node)| *node)) {
-            let there = Vec::from_iter(parts.iter().filter(|(_, own)| *own == node).map(|(part, _)| part));
+        for node in parts.iter().map(|(_, node)| *node).collect::<BTreeSet<_>>() {
+            let there: Vec<_> = parts.iter().filter(|(_, own)| *own == node).map(|(part, _)| part).collect();
             let capture = self.control.protect()?.locate_volume(&there[0].repository, &node.to_string()).await?.capture;
-            let (name, volumes) = (there[0].backup.clone(), there.iter().map(|part| part.repository.clone()).collect());
+            let name = there[0].backup.clone();
+            let volumes = there.iter().map(|part| part.repository.clone()).collect();
             let made = backend.remote.snapshots(node, &SnapshotCall::Create { volumes, name, capture }).await;
             made.map_err(|error| failed(format!("node {} has made no snapshot: {error}", there[0].node)))?;
         }
-        self.fetch(&Vec::from_iter(parts.iter().map(|(part, _)| part.clone())), &Restore::default(), nodes).await
+        self.fetch(&parts.iter().map(|(part, _)| part.clone()).collect::<Vec<_>>(), &Restore::default(), nodes).await
     }
 }
 
@@ -80,9 +85,11 @@ fn parts(state: &dyn ClusterState, (from, to): (&str, &str), snapshot: &str) -> 
     backup::plan(&mut point, state, &Policy::default(), "");
     // A volume with a fixed name has its key in the file as its name in a preview.
     let files = point.wanted.sources.as_deref().and_then(|sources| skep_manifest::sources::read_again(sources).ok());
-    let keys =
-        BTreeMap::from_iter(files.into_iter().flat_map(|files| files.parts.volumes).map(|one| (one.name, one.key)));
-    let (mut parts, mut omitted, prefix) = (Vec::new(), point.omitted, format!("{from}_"));
+    let keys: BTreeMap<_, _> =
+        files.into_iter().flat_map(|files| files.parts.volumes).map(|one| (one.name, one.key)).collect();
+    let mut parts = Vec::new();
+    let mut omitted = point.omitted;
+    let prefix = format!("{from}_");
     for part in point.parts {
         let key = keys.get(&part.record).map(String::as_str).or_else(|| part.record.strip_prefix(&prefix));
         let node = state.volumes().iter().find(|record| record.name() == part.record).map(|record| record.owner);

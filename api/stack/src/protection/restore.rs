@@ -33,8 +33,10 @@ const RETRY: Duration = Duration::from_secs(5);
 
 impl Run {
     pub async fn restore(&self, restore: &Restore, job: &Job) -> Result<(), StackError> {
-        let (mut point, mut notes) = (self.read_point(restore, job.stage).await?, Vec::new());
-        let (state, is_whole) = (self.control.current_state().await?, restore.paths.is_empty());
+        let mut point = self.read_point(restore, job.stage).await?;
+        let mut notes = Vec::new();
+        let state = self.control.current_state().await?;
+        let is_whole = restore.paths.is_empty();
         if !is_whole {
             select(&mut point, &restore.paths, &*state, &self.stack)?;
             point.set_objects(None);
@@ -67,7 +69,11 @@ impl Run {
                 }
             }
             self.fetch(&point.parts, restore, &job.nodes).await?;
-            self.change_job(|job| (job.stage, job.notes) = (Stage::Replacing, notes.clone())).await?;
+            self.change_job(|job| {
+                job.stage = Stage::Replacing;
+                job.notes = notes.clone();
+            })
+            .await?;
         }
         if job.stage <= Stage::Replacing {
             self.replace(&point, is_whole, job.found_stopped).await?;
@@ -109,13 +115,15 @@ impl Run {
     }
 
     async fn point_of(&self, snapshots: &Snapshots, name: &str) -> Result<Point, StackError> {
-        let (state, work) = (self.control.current_state().await?, self.work()?);
+        let state = self.control.current_state().await?;
+        let work = self.work()?;
         let mut point = Point::of(&*state, &snapshots.stack, |name| work.secret(name))?;
         backup::plan(&mut point, &*state, &Policy::default(), "");
         let others = point.parts.extract_if(.., |part| !snapshots.volumes.contains(&part.record));
         point.omitted.extend(others.map(|part| part.name));
         for part in &mut point.parts {
-            (part.backup, part.node) = (name.to_owned(), snapshots.node.clone());
+            part.backup = name.to_owned();
+            part.node = snapshots.node.clone();
         }
         if point.parts.is_empty() {
             return Err(failed(format!("no service of {} mounts a volume with the snapshot {name}", snapshots.stack)));
@@ -125,7 +133,8 @@ impl Run {
 
     /// Those that exist belong to others too, and stay as they are. Returns notes.
     async fn create_externals(&self, point: &Point) -> Result<Vec<String>, StackError> {
-        let (state, mut notes) = (self.control.current_state().await?, Vec::new());
+        let state = self.control.current_state().await?;
+        let mut notes = Vec::new();
         for (name, spec) in &point.external_networks {
             if state.networks().iter().all(|network| network.spec.annotations.name != *name) {
                 self.control.create_network(spec.clone()).await?;
@@ -133,10 +142,8 @@ impl Run {
         }
         let present = skep_backend::apply::files(&*state);
         for (file, content) in point.wanted.files.iter().zip(&point.contents).filter(|(file, _)| !file.has_content) {
-            let (annotations, data) = (
-                Annotations { name: file.name.clone(), labels: content.labels.clone() },
-                content.data.0.clone().into(),
-            );
+            let annotations = Annotations { name: file.name.clone(), labels: content.labels.clone() };
+            let data = content.data.0.clone().into();
             let templating = content.template_driver.clone().map(|name| Driver { name, ..Driver::default() });
             match (present.iter().find(|one| one.kind == file.kind && one.annotations.name == file.name), file.kind) {
                 (Some(one), _) if one.has(content, &*state) => {}
@@ -169,8 +176,10 @@ impl Run {
             let node = placement::node_of(part, nodes).ok_or_else(|| failed(format!("{} has no node", part.name)))?;
             let origin =
                 Origin { volume: part.repository.clone(), target: restore.target.clone(), name: part.backup.clone() };
-            let (stack, name, folder, settings) =
-                (self.stack.clone(), part.record.clone(), part.folder.clone(), part.settings.clone());
+            let stack = self.stack.clone();
+            let name = part.record.clone();
+            let folder = part.folder.clone();
+            let settings = part.settings.clone();
             self.work()?
                 .fetch_part(&PartRestore {
                     stack,
@@ -184,7 +193,8 @@ impl Run {
                 .await?;
         }
         self.wait_for(|state| {
-            let (records, mut is_complete) = (state.volumes(), true);
+            let records = state.volumes();
+            let mut is_complete = true;
             for part in parts {
                 let Some((record, to)) = records
                     .iter()
@@ -214,14 +224,14 @@ impl Run {
         if is_whole {
             self.remove_services().await?;
         }
-        let names = Vec::from_iter(parts.iter().map(|part| part.record.clone()));
+        let names: Vec<_> = parts.iter().map(|part| part.record.clone()).collect();
         match self.work()?.replace_parts(&names).await {
             // One has failed since it was fetched, so none is replaced.
             Err(ControlError::FailedPrecondition(_)) => self.work()?.cancel_parts(&self.stack).await?,
             begun => begun?,
         }
         let records = self.until_replaced().await?;
-        let failures = Vec::from_iter(parts.iter().filter_map(|part| failure(&records, part)));
+        let failures: Vec<_> = parts.iter().filter_map(|part| failure(&records, part)).collect();
         if failures.is_empty() {
             return Ok(());
         }
@@ -247,7 +257,8 @@ impl Run {
     pub(super) async fn until_replaced(&self) -> Result<Vec<Arc<ClusterVolume>>, StackError> {
         let busy = |state: &dyn ClusterState| {
             let recoveries = state.volumes().into_iter().filter_map(|record| record.recovery.clone());
-            let own = Vec::from_iter(recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)));
+            let own: Vec<_> =
+                recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)).into_iter().collect();
             let mut nodes = own.iter().filter_map(|recovery| state.node(recovery.to?));
             let lost = nodes.find(|node| matches!(node.state, NodeState::Down | NodeState::Disconnected));
             (!own.is_empty(), lost.map(|node| node.description.hostname.clone()))
@@ -293,7 +304,8 @@ impl Run {
     async fn start(&self, point: &Point, restore: &Restore, is_resumed: bool) -> Result<(), StackError> {
         let adopt = |stored: Option<Stack>| {
             let present = stored.unwrap_or_else(|| Stack::new(&self.stack));
-            let (lacked_policy, mut stack) = (present.protection.is_none(), present.restored_from(&point.stack));
+            let lacked_policy = present.protection.is_none();
+            let mut stack = present.restored_from(&point.stack);
             if lacked_policy {
                 // This cluster may have another name for it.
                 stack
@@ -332,7 +344,7 @@ impl Run {
         request.last_revision = self.stacks()?.revisions(&self.stack).await?.last().map_or(0, |last| last.number);
         let plan = self.stacks()?.apply_now(Request { dry_run: true, ..request.clone() }).await?;
         request.accepted_losses = plan.plan.losses.iter().map(|loss| loss.name.clone()).collect();
-        let of_losses = Vec::from_iter(plan.plan.losses.iter().map(Loss::refusal));
+        let of_losses: Vec<_> = plan.plan.losses.iter().map(Loss::refusal).collect();
         refuse(plan.refusals.into_iter().filter(|refusal| !of_losses.contains(refusal))).map(|()| request)
     }
 
@@ -352,7 +364,8 @@ impl Run {
 
 /// Adds to the job what depends on the present services, which the restore removes.
 fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState) -> Result<Job, String> {
-    let (nodes, mut shared) = (placement::choose(point, state, restore.node_is_off)?, BTreeSet::new());
+    let nodes = placement::choose(point, state, restore.node_is_off)?;
+    let mut shared = BTreeSet::new();
     for part in &point.parts {
         let tasks = placement::node_of(part, &nodes).into_iter().flat_map(|node| state.tasks_on(node));
         let running = tasks
@@ -360,11 +373,9 @@ fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState)
             .filter_map(|task| state.service(task.service?));
         let mut users = running.filter(|service| part.is_mounted_by(&service.spec));
         if restore.paths.is_empty() {
-            shared.extend(
-                users
-                    .any(|user| !user.spec.annotations.is_of(&point.wanted.name) && part.is_written_by(&user.spec))
-                    .then(|| part.record.clone()),
-            );
+            if users.any(|user| !user.spec.annotations.is_of(&point.wanted.name) && part.is_written_by(&user.spec)) {
+                shared.push(part.record.clone());
+            }
         } else if let (Some(user), Some(_)) = (users.next(), &part.folder) {
             return Err(format!(
                 "{} is a path of a node, and {} uses it: stop that first",
@@ -386,7 +397,7 @@ fn select(
         return Err(failed("a copy of a stack always has all its storage, so single paths cannot be chosen"));
     }
     if let Some(path) = paths.iter().find(|path| point.parts.iter().all(|part| part.name != **path)) {
-        let names = Vec::from_iter(point.parts.iter().map(|part| part.name.clone())).join(", ");
+        let names = point.parts.iter().map(|part| part.name.clone()).collect::<Vec<_>>().join(", ");
         return Err(failed(format!(
             "the backup has no storage {path}; it has: {names}. For single files, restore with --as, and use `skep \
              stack files get`"
@@ -411,7 +422,7 @@ fn select(
 /// What the user has to do beside the restore.
 fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
     let stack = &point.wanted.name;
-    let mut notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")));
+    let mut notes: Vec<_> = point.omitted.iter().map(|name| format!("{name} is not in the backup")).collect();
     let later = services(state, stack).into_iter().filter(|service| {
         !service.spec.is_of_kubectl() && !point.wanted.services.contains_key(&service.spec.annotations.name)
     });
@@ -430,11 +441,14 @@ fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
 
 fn returning_settings(present: &Stack, saved: &Stack) -> Vec<String> {
     let restored = present.clone().restored_from(saved);
-    let rights = Vec::from_iter((&restored.rights - &present.rights).iter().map(ToString::to_string));
-    let variables = Vec::from_iter(restored.variables.into_keys().filter(|name| !present.variables.contains_key(name)));
+    let rights: Vec<_> = (&restored.rights - &present.rights).iter().map(ToString::to_string).collect();
+    let variables: Vec<_> =
+        restored.variables.into_keys().filter(|name| !present.variables.contains_key(name)).collect();
     let named = [("rights", rights), ("variables", variables)].into_iter().filter(|(_, names)| !names.is_empty());
-    let mut notes =
-        Vec::from_iter(named.map(|(what, names)| format!("the backup's {what} are restored: {}", names.join(", "))));
+    let mut notes: Vec<_> = named
+        .map(|(what, names)| format!("the backup's {what} are restored: {}", names.join(", ")))
+        .into_iter()
+        .collect();
     if restored.protection != present.protection {
         notes.push(format!(
             "the backup's protection settings are restored: `skep stack protection {}` shows them",
@@ -453,6 +467,6 @@ pub(super) fn failure(records: &[Arc<ClusterVolume>], part: &Part) -> Option<Str
 }
 
 fn refuse(refusals: impl Iterator<Item = Refusal>) -> Result<(), StackError> {
-    let messages = Vec::from_iter(refusals.map(|refusal| refusal.message));
+    let messages: Vec<_> = refusals.map(|refusal| refusal.message).into_iter().collect();
     if messages.is_empty() { Ok(()) } else { Err(failed(messages.join("; "))) }
 }

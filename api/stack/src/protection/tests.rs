@@ -37,7 +37,7 @@ fn a_point_has_the_content_of_the_version_that_ran() {
     cluster.apply(&SHOP.replace("content: one", "content: two"));
     let point = point(&cluster);
     assert_eq!((point.revision, &point.contents[0].data.0[..]), (2, &b"two"[..]));
-    assert_eq!(Vec::from_iter(point.wanted.references().map(|(_, name)| name)), ["demo_conf"]);
+    assert_eq!(point.wanted.references().map(|(_, name)| name).into_iter().collect::<Vec<_>>(), ["demo_conf"]);
     assert!(Point::decode(br#"{"format":3}"#).is_err_and(|error| error.to_string().contains("upgrade skep")));
 }
 
@@ -111,7 +111,8 @@ fn a_closed_path_returns_only_with_a_guard() {
 
 #[test]
 fn a_limited_client_can_turn_protection_on_but_not_change_it() {
-    let (mut cluster, change) = (Cluster::new(), StackChange { protection: Some(Policy::default()), storage: None });
+    let mut cluster = Cluster::new();
+    let change = StackChange { protection: Some(Policy::default()), storage: None };
     assert_eq!(super::check_limited(&*cluster.state(), "demo", &change, false), Ok(()));
     cluster.apply(&format!("{SHOP}x-protect: true"));
     assert_eq!(
@@ -123,7 +124,8 @@ fn a_limited_client_can_turn_protection_on_but_not_change_it() {
 
 #[test]
 fn a_plan_names_the_failed_restore_that_has_removed_the_services() {
-    let (mut cluster, mut points) = (Cluster::new(), Points::default());
+    let mut cluster = Cluster::new();
+    let mut points = Points::default();
     cluster.apply(SHOP);
     points.begin(Work::Restore(Restore::default()));
     points.job.as_mut().unwrap().error = Some("no space".into());

@@ -24,8 +24,8 @@ const OTHER_PORT_AFTER: Duration = Duration::from_secs(3);
 /// Adds the awaited ports to the specs of `changes`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
 pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, changes: &mut [Change]) {
-    let published =
-        Vec::from_iter(state.services().into_iter().filter(|service| service.spec.ports().next().is_some()));
+    let published: Vec<_> =
+        state.services().into_iter().filter(|service| service.spec.ports().next().is_some()).collect();
     let mut updates = Vec::new();
     for change in changes {
         let Object::Service { spec, .. } = &mut change.wanted else { continue };
@@ -34,22 +34,23 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
             old.spec.annotations.name == change.name || { in_mesh }
                 .any(|port| spec.ports().any(|own| own.overlaps(port)))
         };
-        updates.push((Vec::from_iter(published.iter().filter(is_before).cloned()), &mut **spec));
+        updates.push((published.iter().filter(is_before).cloned().collect::<Vec<_>>(), &mut **spec));
     }
     let owner = |spec: &ServiceSpec| state.service_named(spec.task.shared_network()?);
     let before = updates.iter().flat_map(|(before, spec)| before.iter().cloned().chain(owner(spec)));
-    let before = Vec::from_iter(before.map(|old| old.id));
+    let before: Vec<_> = before.map(|old| old.id).into_iter().collect();
     let services = state.services();
-    let owners = BTreeSet::from_iter(services.iter().filter_map(|service| service.spec.task.shared_network()));
+    let owners: BTreeSet<_> = services.iter().filter_map(|service| service.spec.task.shared_network()).collect();
     let changed_owners = updates.iter().filter(|(_, spec)| owners.contains(spec.annotations.name.as_str()));
-    let next_owners =
-        BTreeMap::from_iter(changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())));
+    let next_owners: BTreeMap<_, _> =
+        changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())).into_iter().collect();
     let mut open = listening(surveys, state, before).await;
     // A task that listens on nothing may just have restarted, so it says as little as a task that does not run.
     open.retain(|_, ports| !ports.is_empty());
     let of_compose = crate::takeover::listening(takeover, surveys).await;
     for (before, spec) in updates {
-        let mut ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
+        let mut ports: BTreeSet<_> =
+            before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))).collect();
         let accepted = |port: &&PortConfig| {
             port.protocol == Protocol::Tcp && port.published.is_some_and(|own| of_compose.contains(&own))
         };
@@ -73,7 +74,7 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
 /// Adds to the specs of `changes` the pages that their services answer now.
 pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, changes: &mut [Change]) {
     let judged = changes.iter().filter(|change| change.service().is_some_and(ServiceSpec::is_judged_by_answers));
-    let before = Vec::from_iter(judged.filter_map(|change| state.service_named(&change.name)));
+    let before: Vec<_> = judged.filter_map(|change| state.service_named(&change.name)).collect();
     if before.is_empty() {
         return;
     }
@@ -92,17 +93,21 @@ pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, chang
 /// refusal if the plan keeps those tasks.
 pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
     let all = wanted.services.iter().filter_map(|(name, spec)| Some((state.service_named(name)?, spec)));
-    let moved = Vec::from_iter(all.filter(|(old, new)| {
-        old.spec.ports().any(|port| new.ports().any(|own| own.overlaps(port) && own.target != port.target))
-            || !rerouted(&old.spec, new).is_empty()
-    }));
-    let before = Vec::from_iter(moved.iter().map(|(old, _)| old.id));
+    let moved: Vec<_> = all
+        .filter(|(old, new)| {
+            old.spec.ports().any(|port| new.ports().any(|own| own.overlaps(port) && own.target != port.target))
+                || !rerouted(&old.spec, new).is_empty()
+        })
+        .into_iter()
+        .collect();
+    let before: Vec<_> = moved.iter().map(|(old, _)| old.id).collect();
     let open = listening(surveys, state, before).await;
     let refusal = |(old, new): (Arc<Service>, &ServiceSpec)| {
-        let (name, open) = (&new.annotations.name, open.get(&old.id)?);
+        let name = &new.annotations.name;
+        let open = open.get(&old.id)?;
         let routed = rerouted(&old.spec, new).into_iter().filter(|(from, _)| open.contains(from)).map(|(_, to)| to);
         let port = awaited(&old.spec, new, Some(open)).into_iter().chain(routed).find(|port| !open.contains(port))?;
-        let numbers = Vec::from_iter(open.iter().map(u16::to_string));
+        let numbers: Vec<_> = open.iter().map(u16::to_string).collect();
         let message = format!(
             "{name} does not listen on port {port}{}, so a route or published port would stop working: correct it, or add \
              --force",
@@ -120,7 +125,7 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted
 /// Notes the routes that lead to a closed port. A release succeeds with one if it keeps the tasks, or they are healthy.
 pub async fn note_dead_routes(surveys: &dyn Surveys, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
     let ready = services.iter().filter(|status| status.is_ready());
-    let ready = Vec::from_iter(ready.filter_map(|status| state.service_named(&status.name)));
+    let ready: Vec<_> = ready.filter_map(|status| state.service_named(&status.name)).collect();
     let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(surveys, state, ready)).await.unwrap_or_default();
     for status in services {
         if let Some(route) = dead.get(&status.name) {
@@ -141,7 +146,7 @@ pub async fn note_other_ports(surveys: &dyn Surveys, state: &dyn ClusterState, s
         })
     };
     let unready = services.iter().filter(|status| !status.is_ready());
-    let late = Vec::from_iter(unready.filter_map(|status| state.service_named(&status.name)).filter(is_late));
+    let late: Vec<_> = unready.filter_map(|status| state.service_named(&status.name)).filter(is_late).collect();
     let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(surveys, state, late)).await.unwrap_or_default();
     for status in services {
         if let Some(route) = dead.get(&status.name) {
@@ -152,8 +157,9 @@ pub async fn note_other_ports(surveys: &dyn Surveys, state: &dyn ClusterState, s
 
 /// The old and the new port of each route that gets another.
 fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
-    let ports =
-        |spec: &ServiceSpec| BTreeMap::from_iter(spec.forwarded_routes().map(|route| (route.address(), route.port)));
+    let ports = |spec: &ServiceSpec| {
+        spec.forwarded_routes().map(|route| (route.address(), route.port)).into_iter().collect::<BTreeMap<_, _>>()
+    };
     let before = ports(old);
     ports(new)
         .into_iter()
@@ -174,10 +180,17 @@ pub(super) fn awaited_in_network(old: &ServiceSpec, new: &ServiceSpec, open: Opt
 
 /// `open` are the ports of a task of `old`. Without such a task, what its own update awaited still counts.
 pub(super) fn awaited(old: &ServiceSpec, new: &ServiceSpec, open: Option<&BTreeSet<u16>>) -> Vec<u16> {
-    let known = BTreeSet::from_iter(old.update.iter().flat_map(|update| update.awaited_ports.iter().copied()));
+    let known: BTreeSet<_> = old.update.iter().flat_map(|update| update.awaited_ports.iter().copied()).collect();
     let is_tcp = |port: &&PortConfig| port.protocol == Protocol::Tcp;
-    let accepting =
-        Vec::from_iter(old.ports().filter(is_tcp).filter(|port| open.unwrap_or(&known).contains(&port.target)));
+    let accepting: Vec<_> =
+        old.ports().filter(is_tcp).filter(|port| open.unwrap_or(&known).contains(&port.target)).into_iter().collect();
     let accepted = |port: &&PortConfig| accepting.iter().any(|old| old.target == port.target || old.overlaps(port));
-    BTreeSet::from_iter(new.ports().filter(is_tcp).filter(accepted).map(|port| port.target)).into_iter().collect()
+    new.ports()
+        .filter(is_tcp)
+        .filter(accepted)
+        .map(|port| port.target)
+        .into_iter()
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
 }

@@ -46,7 +46,7 @@ impl From<Form> for Replaced {
 }
 
 pub fn pack(replaced: Vec<Replaced>) -> Vec<u8> {
-    packing::pack(&Vec::from_iter(replaced.into_iter().map(Form::from)))
+    packing::pack(&replaced.into_iter().map(Form::from).collect::<Vec<_>>())
 }
 
 /// What is damaged cannot be put back, and must not keep the release from its verdict.

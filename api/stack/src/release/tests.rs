@@ -20,7 +20,7 @@ fn running(cluster: &Cluster) -> String {
     let show = |spec: &skep_proto::model::ServiceSpec| {
         format!("{}={}", &spec.annotations.name[5..], spec.task.containers[0].image)
     };
-    Vec::from_iter(cluster.services().iter().map(|service| show(&service.spec))).join(" ")
+    cluster.services().iter().map(|service| show(&service.spec)).collect::<Vec<_>>().join(" ")
 }
 
 fn states(cluster: &Cluster) -> Vec<&'static str> {
@@ -39,7 +39,8 @@ fn failures_displace_neither_the_last_good_revision_nor_its_verdict() {
         cluster.apply(&format!("services: {{web: {{image: 'x:{tag}', restart: always}}, worker: {CRASHES}}}"));
     }
     cluster.pass(4000);
-    let (states, state) = (states(&cluster), cluster.state());
+    let states = states(&cluster);
+    let state = cluster.state();
     assert_eq!((states[0], states.len(), StoredRelease::all(&*state, STACK).len()), ("applied", 10, 10));
     assert!(StoredRelease::all(&*state, STACK).iter().all(|one| one.release.replaced.is_none()));
 }
@@ -50,7 +51,8 @@ fn an_update_awaits_the_published_ports_that_accepted() {
         Cluster::new().request(&format!("services: {{a: {{image: x, ports: [{ports}]}}}}")).wanted.services["demo_a"]
             .clone()
     };
-    let (old, new) = (spec("'80:80', '443:443', '53:53/udp', '9:9'"), spec("'80:8000', '443:443', '53:53/udp', '1:1'"));
+    let old = spec("'80:80', '443:443', '53:53/udp', '9:9'");
+    let new = spec("'80:8000', '443:443', '53:53/udp', '1:1'");
     assert_eq!(ports::awaited(&old, &new, Some(&[9, 53, 80].into())), [8000]);
     assert_eq!(ports::awaited(&old, &new, None), [0; 0]);
     assert_eq!(ports::awaited_in_network(&old, &old, Some(&[80, 81].into())), [80]);
@@ -71,7 +73,9 @@ fn a_route_to_a_closed_port_is_shown_with_the_open_one() {
 
 /// A failed release that has stopped a container of Compose with the image `db:1`.
 fn failed_takeover(database: &str) -> Cluster {
-    let (mut cluster, name, service) = (Cluster::new(), "demo-db-1".into(), Some("db".into()));
+    let mut cluster = Cluster::new();
+    let name = "demo-db-1".into();
+    let service = Some("db".into());
     let container =
         FoundContainer { name, service, image: "db:1".into(), is_running: true, ..FoundContainer::default() };
     cluster.takeover.0.insert(NodeId(1), vec![container]);
@@ -79,7 +83,8 @@ fn failed_takeover(database: &str) -> Cluster {
     let file = format!("services: {{db: {db}, web: {CRASHES}}}\nvolumes: {{data: }}");
     cluster.store(&cluster.request(&file));
     cluster.world.settle();
-    let (state, now) = (cluster.state(), cluster.world.now);
+    let state = cluster.state();
+    let now = cluster.world.now;
     let stops = |seconds| crate::takeover::due(&*state, now.after(Duration::from_secs(seconds))).len();
     assert_eq!([0, 20].map(stops), [0, 1], "the leader repeats the stop");
     cluster.settle();
@@ -105,7 +110,7 @@ fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
 #[test]
 fn compose_does_not_get_data_back_that_a_newer_version_has_opened() {
     let cluster = failed_takeover("db:2");
-    let stopped = String::from_iter(failure(&cluster).undo.stopped);
+    let stopped: String = failure(&cluster).undo.stopped.into_iter().collect();
     assert_eq!((&*running(&cluster), &*stopped), ("db=db:2 web=crashes", "demo-db-1"));
 }
 
@@ -117,7 +122,7 @@ fn large(tag: u64, bytes: usize, rest: &str) -> String {
         rand::Rng::fill_bytes(&mut random, &mut noise);
         format!("s{n}: {{image: 'x:{tag}', restart: always, labels: {{noise: 'x{}'}}}}, ", hex::encode(&noise))
     };
-    format!("services: {{{}{rest}}}", String::from_iter((0..20).map(&mut service)))
+    format!("services: {{{}{rest}}}", (0..20).map(&mut service).collect::<String>())
 }
 
 fn parts(cluster: &Cluster) -> Vec<String> {
@@ -150,7 +155,7 @@ fn a_large_release_continues_in_parts_that_end_with_their_use() {
 
     // As `docker stack rm` does, with the names that it has listed.
     let name = |one: &ShownConfig| one.config.spec.annotations.name.clone();
-    let names = Vec::from_iter(ShownConfig::all(&*cluster.state(), None).iter().map(name));
+    let names: Vec<_> = ShownConfig::all(&*cluster.state(), None).iter().map(name).collect();
     assert_eq!(names, ["demo.revision.1.1", "demo.revision.2.1", "demo.revision.2.2"]);
     for (listed, left) in names.iter().rev().zip([(1, 3), (1, 2), (0, 1)]) {
         let found = ShownConfig::find(&*cluster.state(), listed).remove(0);

@@ -23,7 +23,9 @@ pub fn plan(state: &dyn ClusterState, stack: &str, now: Timestamp) -> (Vec<Step>
     for (newer, StoredRelease { document, release, .. }) in all.iter().rev().enumerate() {
         let is_needed = !release.is_unjudged && without_verdict.remove(&release.revision);
         let is_expired = newer >= KEPT || now >= document.meta.updated_at.after(KEPT_FOR);
-        steps.extend((release.specs.is_none() && !is_needed && is_expired).then(|| Step::remove(document)));
+        if release.specs.is_none() && !is_needed && is_expired {
+            steps.push(Step::remove(document));
+        }
     }
     // An apply has displaced their release, or an admin has removed a damaged one.
     let has_release =

@@ -148,7 +148,8 @@ pub fn embedded(content: &[u8]) -> Option<Encrypted> {
 
 /// HKDF-SHA-256 (RFC 5869).
 pub fn derive(secret: &[u8], salt: &[u8], info: &[u8]) -> [u8; 32] {
-    let (mut key, info) = ([0; 32], [info]);
+    let mut key = [0; 32];
+    let info = [info];
     let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
     let filled = extracted.expand(&info, hkdf::HKDF_SHA256).and_then(|output| output.fill(&mut key));
     filled.expect("a key is as long as a hash");

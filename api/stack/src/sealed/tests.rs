@@ -36,7 +36,7 @@ fn a_file_of_age_is_opened_however_it_was_saved() {
 #[test]
 fn neither_utf16_nor_comments_hide_a_file() {
     let file = include_str!("testdata/by-age.txt");
-    let wide = Vec::from_iter(format!("\u{feff}{file}").encode_utf16().flat_map(u16::to_le_bytes));
+    let wide: Vec<_> = format!("\u{feff}{file}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for saved in [wide, format!("# the database\n\n{file}# end\n").into_bytes()] {
         assert!(is_encrypted(&saved));
         assert_eq!(Encrypted::parse(&saved).unwrap().decrypt(&example()).unwrap(), b"hunter2\n");

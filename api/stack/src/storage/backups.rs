@@ -41,7 +41,9 @@ pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> NewVolumes {
         {
             let volume = mount.source.replace(SLOT, "1");
             let name = Storage::of_mount(spec, mount).map_or_else(|| volume.clone(), |storage| storage.name);
-            names.extend(is_name(&volume).then(|| (volume, (service.clone(), name))));
+            if is_name(&volume) {
+                names.push((volume, (service.clone(), name)));
+            }
         }
     }
     state.volumes().iter().for_each(|record| _ = names.remove(record.name()));
@@ -64,7 +66,8 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
             );
             return Some((volume.to_owned(), what));
         }
-        let (number, size) = (count(all.len(), "backup"), bytes(all.last()?.size));
+        let number = count(all.len(), "backup");
+        let size = bytes(all.last()?.size);
         // By then the latest may be one of the empty volume.
         let id = all.last()?.id.get(..8)?;
         let what = format!(
@@ -77,7 +80,7 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
         questions.extend(cluster.backup_targets.iter().map(|target| ask(volume, &target.name)));
     }
     let answers = stream::iter(questions).buffer_unordered(PARALLEL).take_until(tokio::time::sleep(TIMEOUT));
-    let mut found = Vec::from_iter(answers.collect::<Vec<_>>().await.into_iter().flatten());
+    let mut found: Vec<_> = answers.collect::<Vec<_>>().await.into_iter().flatten().collect();
     found.sort();
     let start = |(volume, what): (String, String)| {
         let (service, name) = volumes[&volume].clone();

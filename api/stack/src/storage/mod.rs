@@ -42,7 +42,8 @@ impl Resolver<'_> {
     /// Rewrites the wanted services.
     pub async fn run(&self, mut request: Request) -> Result<(Request, Remarks), StackError> {
         self.find_checkout(&mut request).await;
-        let (request, mut facts) = (Arc::new(request), Facts::default());
+        let request = Arc::new(request);
+        let mut facts = Facts::default();
         let history = self.history(&request).await?;
         let mut result = self.resolve(&request, &history, &facts).await?;
         self.restrict(&request, &mut result)?;
@@ -59,7 +60,9 @@ impl Resolver<'_> {
             self.restrict(&request, &mut result)?;
         }
         if request.wanted.checkout.is_some() {
-            let (state, planned, past) = (Arc::clone(&self.state), with_specs(&request, &result), Arc::clone(&history));
+            let state = Arc::clone(&self.state);
+            let planned = with_specs(&request, &result);
+            let past = Arc::clone(&history);
             let images =
                 self.workers.run(move || state.new_images(&planned.proposal(), &past)).await.map_err(internal)?;
             facts.replaced = self.image_volumes(&request, images).await;
@@ -87,7 +90,7 @@ impl Resolver<'_> {
             remarks.refusals.extend(remarks.takeover.refusals(&request.wanted.name));
         }
         let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
-        let unread = Vec::from_iter(unread.map(|(service, _)| service.clone()));
+        let unread: Vec<_> = unread.map(|(service, _)| service.clone()).into_iter().collect();
         if !remarks.takeover.0.is_empty() {
             let is_built =
                 |name: &&String| request.wanted.services[*name].task.images().any(|image| request.is_unbuilt(image));
@@ -115,8 +118,8 @@ impl Resolver<'_> {
         let Some(limit) = self.limit else { return Ok(()) };
         limit.check_request(&with_specs(request, result), &*self.state)?;
         let mounts = result.services.values().flat_map(|spec| spec.mounts());
-        let allowed =
-            Vec::from_iter(mounts.filter_map(|mount| mount.host_path()).map(skep_proto::path::clean_absolute));
+        let allowed: Vec<_> =
+            mounts.filter_map(|mount| mount.host_path()).map(skep_proto::path::clean_absolute).collect();
         result.query.paths.retain(|path| allowed.iter().any(|own| overlap(own, path)));
         result.query.written.clear();
         Ok(())
@@ -141,7 +144,8 @@ impl Resolver<'_> {
         if request.wanted.checkout.is_none() {
             return Ok(Arc::default());
         }
-        let (state, stack) = (Arc::clone(&self.state), request.wanted.name.clone());
+        let state = Arc::clone(&self.state);
+        let stack = request.wanted.name.clone();
         Ok(Arc::new(self.workers.run(move || crate::revisions::history(&*state, &stack)).await.map_err(internal)??))
     }
 
@@ -151,7 +155,9 @@ impl Resolver<'_> {
         history: &Arc<History>,
         facts: &Facts,
     ) -> Result<Resolved, StackError> {
-        let (request, state, facts) = (Arc::clone(request), Arc::clone(&self.state), facts.clone());
+        let request = Arc::clone(request);
+        let state = Arc::clone(&self.state);
+        let facts = facts.clone();
         let history = Arc::clone(history);
         let work = move || state.resolve_storage(&request.proposal(), &history, &facts);
         Ok(self.workers.run(work).await.map_err(internal)?)
@@ -182,7 +188,8 @@ impl Resolver<'_> {
                 let auth = crate::credentials::for_image(request, &service, &image, &*self.state);
                 async move { nodes.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
             };
-            let mut distinct = BTreeMap::from_iter(images.clone().into_iter().map(|(service, image)| (image, service)));
+            let mut distinct: BTreeMap<_, _> =
+                images.clone().into_iter().map(|(service, image)| (image, service)).collect();
             distinct.retain(|image, _| !request.is_unbuilt(image));
             let answers: Vec<_> = stream::iter(distinct).map(search).buffer_unordered(PARALLEL).collect().await;
             found.extend(answers.into_iter().flatten());

@@ -33,11 +33,12 @@ pub async fn compare(
     let mut losses = Vec::new();
     for own in paths {
         let Some(earlier) = known.insert(own.path.clone(), own.digests.clone()) else { continue };
-        let edits = Vec::from_iter(own.digests.edits(&earlier).map(|(name, digest)| (name.clone(), digest)));
+        let edits: Vec<_> =
+            own.digests.edits(&earlier).map(|(name, digest)| (name.clone(), digest)).into_iter().collect();
         if edits.is_empty() {
             continue;
         }
-        let files = BTreeSet::from_iter(edits.iter().map(|(name, _)| format!("{}{name}", own.source)));
+        let files: BTreeSet<_> = edits.iter().map(|(name, _)| format!("{}{name}", own.source)).collect();
         let query = SurveyQuery { paths: files.clone(), digests: files, ..SurveyQuery::default() };
         let found = surveys.survey(own.nodes.iter().copied().collect(), &query).await;
         losses.extend(found.iter().find_map(|(node, survey)| {
@@ -46,8 +47,8 @@ pub async fn compare(
                 let present = survey.digests.get(&format!("{}{name}", own.source));
                 !own.digests.are_tracked && !name.is_empty() && present != earlier.files.get(name)
             };
-            let lacking =
-                Vec::from_iter(edits.iter().filter(|edit| lacks(survey, &own.source, edit) && !is_data(edit)));
+            let lacking: Vec<_> =
+                edits.iter().filter(|edit| lacks(survey, &own.source, edit) && !is_data(edit)).collect();
             loss(&own, &lacking, survey, &state.node(*node)?.description.hostname)
         }));
     }
@@ -64,7 +65,7 @@ fn lacks(survey: &Survey, source: &str, (name, digest): &Edit) -> bool {
 fn loss(own: &NodePath, edits: &[&Edit], survey: &Survey, node: &str) -> Option<Loss> {
     let NodePath { path, service, source, .. } = own;
     let is_there = |name: &str| survey.paths.contains_key(&format!("{source}{name}"));
-    let files = Vec::from_iter(edits.iter().map(|(name, _)| format!("{path}{name}")));
+    let files: Vec<_> = edits.iter().map(|(name, _)| format!("{path}{name}")).collect();
     let way_out = match edits {
         [] => return None,
         [(name, Some(_))] if is_there(name) => format!("copy it with `skep stack files put {0} {0}`", quote(&files[0])),

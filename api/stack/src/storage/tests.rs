@@ -48,11 +48,13 @@ impl Site {
     fn new() -> Self {
         let mut world = World::new();
         // The tests place the tasks themselves.
-        (world.paused, world.agents_run) = (vec!["orchestrator", "scheduler", "volumes"], false);
+        world.paused = vec!["orchestrator", "scheduler", "volumes"];
+        world.agents_run = false;
         // Of equal nodes, new data goes to the one that has joined first.
         for name in NODES.into_iter().rev() {
             world.add_node(name, |node| {
-                (node.id, node.description.cluster_version) = (id(name), CLUSTER_VERSION);
+                node.id = id(name);
+                node.description.cluster_version = CLUSTER_VERSION;
                 let membership = ManagerMembership { raft_id: 1, address: ([192, 0, 2, 1], 2377).into() };
                 node.manager = (name == NODES[0]).then_some(membership);
             });
@@ -60,7 +62,8 @@ impl Site {
         let cluster = Cluster::of(world);
         let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();
         let facts = Facts { surveys, ..Facts::default() };
-        let (imports, notes) = (Vec::new(), Vec::new());
+        let imports = Vec::new();
+        let notes = Vec::new();
         Self {
             cluster,
             facts,
@@ -79,7 +82,7 @@ impl Site {
     /// `services` are `KEY: SETTINGS`, without the image.
     fn apply(&mut self, services: &[&str], volumes: &str) -> Result<(), String> {
         let line = |service: &&str| format!("  {}}}\n", service.replacen(": ", ": {image: x, ", 1));
-        let text = format!("services:\n{}volumes: {{{volumes}}}\n", String::from_iter(services.iter().map(line)));
+        let text = format!("services:\n{}volumes: {{{volumes}}}\n", services.iter().map(line).collect::<String>());
         let input = Input { name: "compose.yml".into(), text, directory: self.directory.into() };
         let options = Options {
             stack: Some(STACK.into()),
@@ -124,7 +127,8 @@ impl Site {
             return Err(refusal.message.clone());
         }
         self.text = answer.text;
-        (self.notes, self.changes) = ([resolved.notes, resolved.warnings].concat(), answer.plan.changes.len());
+        self.notes = [resolved.notes, resolved.warnings].concat();
+        self.changes = answer.plan.changes.len();
         Ok(())
     }
 
@@ -140,9 +144,9 @@ impl Site {
                 mount.source.rsplit_once('-').filter(|(_, end)| is_sum(end)).map_or(&*mount.source, |(name, _)| name);
             let subpath =
                 mount.volume.iter().filter(|own| !own.subpath.is_empty()).map(|own| format!("/{}", own.subpath));
-            format!("{}={source}{}", mount.target, String::from_iter(subpath))
+            format!("{}={source}{}", mount.target, subpath.into_iter().collect::<String>())
         };
-        let mut all = Vec::from_iter(self.spec(key).mounts().map(show));
+        let mut all: Vec<_> = self.spec(key).mounts().map(show).into_iter().collect();
         all.sort();
         all
     }
@@ -169,9 +173,11 @@ impl Site {
 
     /// Gives the service a task that its node has not accepted yet.
     fn assign(&mut self, key: &str, node: &str) -> TaskId {
-        let (own, world) = (self.cluster.service(&format!("{STACK}_{key}")), &mut self.cluster.world);
+        let own = self.cluster.service(&format!("{STACK}_{key}"));
+        let world = &mut self.cluster.world;
         let state = world.view();
-        let (task, service) = (TaskId(state.index().into()), state.services().reference(own.id).unwrap());
+        let task = TaskId(state.index().into());
+        let service = state.services().reference(own.id).unwrap();
         world.apply(Change::CreateTask {
             id: task,
             service,
@@ -184,9 +190,10 @@ impl Site {
             after: state.newest_in_slot(service, 1),
         });
         world.settle();
-        let (state, reference) = (world.view(), world.view().reference(task).unwrap());
-        let (if_version, node) =
-            (state.row_at(reference.handle()).unwrap().version, state.nodes().reference(id(node)).unwrap());
+        let state = world.view();
+        let reference = world.view().reference(task).unwrap();
+        let if_version = state.row_at(reference.handle()).unwrap().version;
+        let node = state.nodes().reference(id(node)).unwrap();
         world.apply(Change::Assign { task: reference, if_version, node });
         task
     }
@@ -211,7 +218,8 @@ impl Site {
 #[test]
 fn a_volume_exists_once_unless_the_file_demands_several_nodes() {
     let on = |node: &str| format!("volumes: ['v:/v'], deploy: {{placement: {{constraints: [node.hostname=={node}]}}}}");
-    let (left, right) = (format!("a: {}", on("w1")), format!("b: {}", on("w2")));
+    let left = format!("a: {}", on("w1"));
+    let right = format!("b: {}", on("w2"));
     let limited = "b: volumes: ['v:/v'], deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}";
     for (services, volume, why) in [
         (["a: volumes: ['v:/v']", "b: volumes: ['v:/v:ro'], scale: 3"], "v: ", None),
@@ -226,7 +234,7 @@ fn a_volume_exists_once_unless_the_file_demands_several_nodes() {
     ] {
         let mut site = Site::new();
         site.apply(&services, volume).unwrap();
-        let once = Vec::from_iter(why.is_none().then_some("demo_v".to_owned()));
+        let once: Vec<_> = why.is_none().then_some("demo_v".to_owned()).into_iter().collect();
         assert_eq!((site.once("a"), site.once("b")), (once.clone(), once), "{services:?}");
         assert!(site.notes[0].contains(why.unwrap_or("demo_a and demo_b run together on node w2")), "{:?}", site.notes);
         site.apply(&services, volume).unwrap();
@@ -243,7 +251,8 @@ fn nested_paths_are_one_tree_and_what_nobody_writes_is_copied() {
     assert_eq!(site.mounts("backup"), ["/data=demo_data/content"]);
     assert_eq!(site.once("db"), site.once("backup"));
     // Another checkout, even one on a node, changes nothing.
-    (site.directory, site.client_node) = ("/srv/other", Some(id("m1")));
+    site.directory = "/srv/other";
+    site.client_node = Some(id("m1"));
     site.apply(&services, "").unwrap();
     assert_eq!(site.changes, 0);
 }
@@ -269,7 +278,8 @@ fn a_tree_keeps_its_volume_when_the_paths_around_it_change() {
 #[test]
 fn a_rollback_that_drops_the_only_path_unties_the_service() {
     let mut site = Site::new();
-    (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
+    site.directory = "/srv/demo";
+    site.client_node = Some(id("m1"));
     site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
     let first = skep_proto::model::stack::wanted::Wanted {
         services: [("demo_db".into(), site.spec("db"))].into(),
@@ -287,12 +297,14 @@ fn a_rollback_that_drops_the_only_path_unties_the_service() {
 fn on_a_node_a_relative_path_is_its_folder_until_it_is_imported() {
     let mut site = Site::new();
     let services = ["db: volumes: ['./db:/db', 'v:/v']", "web: volumes: ['v:/v']"];
-    (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
+    site.directory = "/srv/demo";
+    site.client_node = Some(id("m1"));
     site.apply(&services, "v: ").unwrap();
     site.put_path("m1", "/srv/demo/db", FoundPath::default());
     assert_eq!(site.mounts("db"), ["/db=/srv/demo/db", "/v=demo_v"]);
     assert_eq!((site.nodes("db"), site.nodes("web")), (vec![id("m1")], vec![id("m1")]));
-    (site.directory, site.client_node) = ("/laptop/demo", None);
+    site.directory = "/laptop/demo";
+    site.client_node = None;
     site.apply(&services, "v: ").unwrap();
     assert_eq!(site.changes, 0);
     assert!(site.notes[0].starts_with("./db is /srv/demo/db on node m1"), "{:?}", site.notes);
@@ -324,7 +336,8 @@ fn data_is_not_left_behind_when_its_path_is_renamed_or_its_project_is_moved() {
     site.apply(&["db: volumes: ['../data:/db', './data:/old']"], "").unwrap();
 
     let mut site = Site::new();
-    (site.directory, site.client_node) = ("/srv/old", Some(id("m1")));
+    site.directory = "/srv/old";
+    site.client_node = Some(id("m1"));
     site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
     site.directory = "/srv/new";
     site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
@@ -419,12 +432,14 @@ fn an_earlier_stack_is_recorded_where_it_runs_and_no_task_changes() {
         "left: volumes: ['/srv/x:/x', 'v:/v']",
         "right: volumes: ['/srv/x:/x']",
     ];
-    (site.directory, site.is_swarm) = ("/srv/old", true);
+    site.directory = "/srv/old";
+    site.is_swarm = true;
     site.apply(&services, "v: ").unwrap();
     [("notes", "w1"), ("left", "m1"), ("right", "w2")].iter().for_each(|(key, node)| _ = site.start(key, node));
     site.put_volume("m1", "demo_v");
     let tasks = site.tasks();
-    (site.directory, site.is_swarm) = ("/laptop/demo", false);
+    site.directory = "/laptop/demo";
+    site.is_swarm = false;
     site.apply(&services, "v: ").unwrap();
     assert_eq!(site.tasks(), tasks);
     assert_eq!(["notes", "left", "right"].map(|key| site.nodes(key)), ["w1", "m1", "w2"].map(|node| vec![id(node)]));
@@ -492,7 +507,7 @@ fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_ser
     site.apply(&services, "v: , old: {external: true}").unwrap();
     let list = |site: &Site| {
         let all = crate::inventory::list(&*site.cluster.state(), STACK).unwrap().into_iter();
-        Vec::from_iter(all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())))
+        all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())).into_iter().collect::<Vec<_>>()
     };
     let expected = [
         ("./data", Origin::Containers, ""),
@@ -512,10 +527,12 @@ fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_ser
 #[test]
 fn a_removed_stack_finds_its_folder_on_a_node_from_anywhere() {
     let mut site = Site::new();
-    (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
+    site.directory = "/srv/demo";
+    site.client_node = Some(id("m1"));
     site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
     site.cluster.remove_services();
-    (site.directory, site.client_node) = ("/laptop/demo", None);
+    site.directory = "/laptop/demo";
+    site.client_node = None;
     let loss = site.apply(&["pg: volumes: ['./data:/db']"], "").unwrap_err();
     assert!(loss.starts_with("./data was /srv/demo/data on node m1, which is gone"), "{loss}");
     NODES.iter().for_each(|node| site.put_path(node, "/srv/demo/data", FoundPath::default()));
@@ -593,7 +610,8 @@ fn storage_passes_to_another_service_only_after_its_writer_has_stopped() {
 #[test]
 fn a_return_to_storage_that_was_replaced_is_a_loss() {
     let mut site = Site::new();
-    let (first, second) = (["db: volumes: ['a:/db']"], ["db: volumes: ['b:/db']"]);
+    let first = ["db: volumes: ['a:/db']"];
+    let second = ["db: volumes: ['b:/db']"];
     site.apply(&first, "a: , b: ").unwrap();
     site.put_volume("w2", "demo_a");
     site.apply(&[second[0], "backup: volumes: ['a:/a:ro']"], "a: , b: ")

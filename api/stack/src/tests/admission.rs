@@ -82,7 +82,7 @@ impl Store {
 
 /// Each service has a name and further keys.
 fn file(services: &[(&str, &str)]) -> String {
-    let services = Vec::from_iter(services.iter().map(|(name, keys)| format!("{name}: {{image: x, {keys}}}")));
+    let services: Vec<_> = services.iter().map(|(name, keys)| format!("{name}: {{image: x, {keys}}}")).collect();
     format!("services: {{{}}}\n", services.join(", "))
 }
 
@@ -165,7 +165,8 @@ fn the_plan_refuses_what_is_taken() {
 
 #[test]
 fn forward_auth_needs_an_answer_by_the_end_of_the_release() {
-    let (mut store, app) = (Store::new(), ("app", "x-route: {host: a.test, forward-auth: 'http://sso/check'}"));
+    let mut store = Store::new();
+    let app = ("app", "x-route: {host: a.test, forward-auth: 'http://sso/check'}");
     store.refuses(&file(&[app, ("sso", "")]), "forward-auth needs a route of the service demo_sso");
     store.apply("demo", &file(&[app, ("sso", "x-route: sso.test")]));
 }
@@ -218,7 +219,8 @@ fn one_command_allows_all_that_a_stack_needs() {
         request.wanted.checkout = Some(Checkout { services, ..Checkout::default() });
         store.decide(&request).answer
     };
-    let (refusals, command) = (answer(Store::new()).refusals, "`skep node policy b --allow privileged,device,socket`");
+    let refusals = answer(Store::new()).refusals;
+    let command = "`skep node policy b --allow privileged,device,socket`";
     assert!(refusals.len() == 2 && refusals.iter().all(|one| one.message.ends_with(command)), "{refusals:?}");
     let allowed = answer(Store::with(
         |a| a.description.engine_labels.clear(),

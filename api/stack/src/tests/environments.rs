@@ -84,7 +84,8 @@ fn read(cluster: &Cluster, text: String) -> Request {
 }
 
 fn perform(cluster: &mut Cluster, work: &Work) {
-    let (stack, history) = (cluster.stack, cluster.history().revisions);
+    let stack = cluster.stack;
+    let history = cluster.history().revisions;
     let request = match work {
         Work::Apply { extras, image, prune } => {
             let text = format!("services:\n  web:\n    image: {image}\n    {}{DECLARATIONS}", extras.join("\n    "));
@@ -119,7 +120,8 @@ fn perform(cluster: &mut Cluster, work: &Work) {
 fn belongings(cluster: &Cluster, stack: &str) -> String {
     let state = cluster.state();
     let services = cluster.services().into_iter().filter(|one| one.spec.annotations.is_of(stack));
-    let mut text = String::from_iter(services.map(|one| format!("{} {}\n", one.spec_version, one.spec.to_json())));
+    let mut text: String =
+        services.map(|one| format!("{} {}\n", one.spec_version, one.spec.to_json())).into_iter().collect();
     for secret in state.secrets().iter().filter(|one| one.spec.annotations.is_of(stack)) {
         let values = ["production", "staging", "preview"].map(|owner| format!("file-of-{owner}"));
         let contents = values.iter().flat_map(|value| [value.clone(), format!("IN_FILE={value}\n")]);

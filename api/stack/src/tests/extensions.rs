@@ -85,7 +85,8 @@ proptest! {
 
 #[test]
 fn a_client_that_knows_an_extension_can_remove_it() {
-    let (stored, wanted) = (lacking(&[]), lacking(&["HostIP", "HostOptions", "Privileged", "Devices"]));
+    let stored = lacking(&[]);
+    let wanted = lacking(&["HostIP", "HostOptions", "Privileged", "Devices"]);
     let mut sent = wanted.clone();
     sent.task.containers[0].host_options.get_or_insert_default();
     for port in sent.endpoint.iter_mut().flat_map(|endpoint| &mut endpoint.ports) {

@@ -16,7 +16,7 @@ fn a_service_is_written_after_those_that_it_depends_on() {
     cluster.apply(&file(1));
     let changes = cluster.decide(&cluster.request(&file(2))).apply.unwrap().changes;
     let services = changes.iter().filter(|change| change.service().is_some());
-    assert_eq!(Vec::from_iter(services.map(|change| &change.name)), ["demo_migrate", "demo_app"]);
+    assert_eq!(services.map(|change| &change.name).into_iter().collect::<Vec<_>>(), ["demo_migrate", "demo_app"]);
 }
 
 #[test]
@@ -42,7 +42,8 @@ fn a_rollback_names_older_secrets_and_can_keep_those_of_today() {
 
 #[test]
 fn a_revision_has_the_digest_that_its_tag_stood_for() {
-    let (mut cluster, pinned) = (Cluster::new(), format!("x:latest@sha256:{}", "a".repeat(64)));
+    let mut cluster = Cluster::new();
+    let pinned = format!("x:latest@sha256:{}", "a".repeat(64));
     let mut apply = cluster.decide(&cluster.request("services: {app: {image: x}}")).apply.unwrap();
     for change in &mut apply.changes {
         if let Object::Service { spec, .. } = &mut change.wanted {

@@ -47,7 +47,8 @@ const USES: [&str; 9] = [
 #[test]
 fn a_clone_without_its_variables_needs_consent_once_also_after_an_earlier_release() {
     for (keys, is_recorded) in USES.into_iter().flat_map(|keys| [(keys, true), (keys, false)]) {
-        let (mut cluster, service) = (Cluster::new(), ("a", keys));
+        let mut cluster = Cluster::new();
+        let service = ("a", keys);
         let mut first = request(&cluster, service, Some("V=7000"));
         if !is_recorded {
             first.wanted.directives.variables = None;
@@ -65,7 +66,8 @@ fn a_clone_without_its_variables_needs_consent_once_also_after_an_earlier_releas
 
 #[test]
 fn an_empty_value_and_a_build_argument_count_and_a_change_of_the_file_does_not() {
-    let (mut cluster, built) = (Cluster::new(), ("a", "build: {context: ., args: [V]}, user: '${U:-1}'"));
+    let mut cluster = Cluster::new();
+    let built = ("a", "build: {context: ., args: [V]}, user: '${U:-1}'");
     apply(&mut cluster, built, Some("V=1"));
     assert_eq!(apply(&mut cluster, built, Some("V=")), ["V"]);
     assert!(apply(&mut cluster, ("a", "image: x, user: '${U:-2}'"), None).is_empty());

@@ -51,7 +51,9 @@ impl Managers {
     }
 
     async fn first_to_answer(&self) -> anyhow::Result<usize> {
-        let (mut waiting, mut attempts, mut errors) = (0..self.all.len(), FuturesUnordered::new(), Vec::new());
+        let mut waiting = 0..self.all.len();
+        let mut attempts = FuturesUnordered::new();
+        let mut errors = Vec::new();
         while errors.len() < self.all.len() {
             if let Some(at) = waiting.next() {
                 attempts.push(async move { ping(&self.all[at]).await.map(|()| at) });

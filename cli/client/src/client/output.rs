@@ -110,7 +110,9 @@ impl Printed {
     /// # Errors
     /// An error message of the daemon, or a lost connection.
     pub async fn resume(&mut self, response: Response<Incoming>) -> anyhow::Result<std::io::Result<()>> {
-        let (mut pieces, mut sinks, mut known) = (of_body(response), own()?, self.0);
+        let mut pieces = of_body(response);
+        let mut sinks = own()?;
+        let mut known = self.0;
         while let Some(Output { stream, bytes }) = pieces.try_next().await? {
             let index = usize::from(stream == OutputStream::Stderr);
             let new = usize::try_from(known[index]).ok().and_then(|known| bytes.get(known..)).unwrap_or_default();

@@ -71,7 +71,7 @@ impl Remote {
     /// When ssh is not installed.
     pub fn spawn(&self) -> anyhow::Result<Child> {
         let mut ssh = self.destination.ssh(&[]);
-        ssh.arg(Vec::from_iter(self.words.iter().map(|word| quoted(word))).join(" "));
+        ssh.arg(self.words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "));
         ssh.spawn().context("starting ssh: is it installed?")
     }
 }

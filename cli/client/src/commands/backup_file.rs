@@ -24,7 +24,8 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
 pub fn seal(state: &[u8], passphrase: Option<&str>) -> anyhow::Result<(Vec<u8>, Option<String>)> {
     let drawn = passphrase.is_none().then(|| format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())));
     let passphrase = passphrase.or(drawn.as_deref()).unwrap_or_default();
-    let (salt, nonce): ([u8; SALT], [u8; NONCE]) = (rand::random(), rand::random());
+    let salt: [u8; SALT] = rand::random();
+    let nonce: [u8; NONCE] = rand::random();
     let mut file = [HEAD, &salt].concat();
     let payload = Payload { msg: state, aad: &file };
     let sealed = cipher(passphrase, &salt).encrypt(&XNonce::from(nonce), payload);

@@ -105,7 +105,8 @@ impl BucketFlags {
 pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Add { name, url, bucket, secret, password_file, retire_as } => {
-            let (secret, password) = (secret.unwrap_or_default(), Confidential(read(password_file.as_deref())?));
+            let secret = secret.unwrap_or_default();
+            let password = Confidential(read(password_file.as_deref())?);
             anyhow::ensure!(password_file.is_none() || !password.0.trim().is_empty(), "the password file is empty");
             let new =
                 NewTarget { name, secret, password, retire_as: retire_as.unwrap_or_default(), ..bucket.read(url)? };

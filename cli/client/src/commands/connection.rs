@@ -108,7 +108,8 @@ impl Connection {
     /// The client's own certificate is left out where the default files do not exist.
     fn files(&self, directory: &Path, verifies: bool) -> anyhow::Result<ClientFiles> {
         let pick = |given: &Option<PathBuf>, name: &str| given.clone().unwrap_or_else(|| directory.join(name));
-        let (cert, key) = (pick(&self.tlscert, "cert.pem"), pick(&self.tlskey, "key.pem"));
+        let cert = pick(&self.tlscert, "cert.pem");
+        let key = pick(&self.tlskey, "key.pem");
         let has_own = self.tlscert.is_some() || self.tlskey.is_some() || (cert.exists() && key.exists());
         let ca = verifies.then(|| pick(&self.tlscacert, "ca.pem"));
         if let Some(ca) = &ca {

@@ -68,7 +68,8 @@ fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
         all().filter(|(_, check)| check.outcome == outcome).count()
             + diagnosis.findings.iter().filter(|finding| finding.outcome == outcome).count()
     };
-    let (failed, warned) = (count(Outcome::Failed), count(Outcome::Warning));
+    let failed = count(Outcome::Failed);
+    let warned = count(Outcome::Warning);
     let nodes = diagnosis.nodes.len();
     let found = match (failed, warned) {
         (0, 0) => "all is well".to_owned(),
@@ -170,7 +171,7 @@ mod tests {
         let lines = finding(&down);
         assert_eq!(lines[0], "FAILED  3 of 4 nodes are down [NodeDown]");
         assert!(lines[1].contains("from w1, w2, ") && !lines[1].contains('\x1b'), "{lines:?}");
-        let advice = Vec::from_iter(lines[2..].iter().map(|line| line.trim_start()));
+        let advice: Vec<_> = lines[2..].iter().map(|line| line.trim_start()).collect();
         assert_eq!(advice, ["Start them", "Read a log: journalctl", "Remove a node: skep node rm NODE"]);
     }
 

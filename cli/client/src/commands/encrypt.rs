@@ -35,7 +35,9 @@ pub async fn run(flags: EncryptFlags, client: &Client) -> anyhow::Result<()> {
         println!("{}", recipient.recipient);
         return Ok(());
     };
-    let (plain, name, limit) = (super::file::content(&file)?, file.display(), FileKind::Secret.limit());
+    let plain = super::file::content(&file)?;
+    let name = file.display();
+    let limit = FileKind::Secret.limit();
     ensure!(plain.len() < limit, "{name} is too large: a secret has fewer than {limit} bytes");
     ensure!(!is_encrypted(&plain), "{name} is encrypted already");
     advise(

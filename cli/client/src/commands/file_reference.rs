@@ -114,7 +114,8 @@ impl CreateFiles {
     /// # Errors
     /// When a flag is invalid, or names what the cluster does not have.
     pub async fn apply(&self, container: &mut ContainerSpec, client: &Client) -> anyhow::Result<()> {
-        let (secret_add, config_add) = (self.secret.clone(), self.config.clone());
+        let secret_add = self.secret.clone();
+        let config_add = self.config.clone();
         UpdateFiles { secret_add, config_add, ..UpdateFiles::default() }.apply(container, client).await
     }
 }

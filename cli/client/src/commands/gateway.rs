@@ -210,7 +210,7 @@ async fn list(format: Option<String>, client: &Client) -> anyhow::Result<()> {
         &["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE", "GUARDS", "ADDRESSES"];
     let shown = COLUMNS.len() - usize::from(all.iter().all(|status| status.way_in.is_empty()));
     let mut table = Table::new(&COLUMNS[..shown]);
-    let problems = Vec::from_iter(all.iter().filter_map(|status| Some((status.route.clone(), status.why_closed()?))));
+    let problems: Vec<_> = all.iter().filter_map(|status| Some((status.route.clone(), status.why_closed()?))).collect();
     for RouteStatus { route, service, port, tasks, certificate, traffic, guards, removed_service, way_in, .. } in all {
         let guards = match &guards[..] {
             [] if removed_service.is_empty() => "-".into(),

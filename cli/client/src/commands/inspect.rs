@@ -96,7 +96,8 @@ pub async fn run_kind(kind: Kind, flags: KindFlags, client: &Client) -> anyhow::
 /// Prints the objects that are found, and then an error for the others.
 async fn show(kinds: &[Kind], flags: KindFlags, client: &Client) -> anyhow::Result<ExitCode> {
     let format = flags.format.as_deref().map(Format::parse).transpose()?;
-    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut missing = Vec::new();
     for name in &flags.names {
         match find(kinds, name, flags.size, client).await {
             Ok(object) => found.push(object),

@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn ranges_and_gateways_are_assigned_to_the_subnets_that_contain_them() {
         let owned = |list: &[&str]| list.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
-        let (subnets, gateways) = (owned(&["10.1.0.0/24", "fd01::/64"]), owned(&["fd01::9", "10.1.0.9"]));
+        let subnets = owned(&["10.1.0.0/24", "fd01::/64"]);
+        let gateways = owned(&["fd01::9", "10.1.0.9"]);
         let made = ipam(&subnets, &owned(&["fd01::/80"]), &gateways, &owned(&["nas=10.1.0.7"])).unwrap();
         let wanted = [
             json!({"Subnet": "10.1.0.0/24", "Gateway": "10.1.0.9", "AuxiliaryAddresses": {"nas": "10.1.0.7"}}),

@@ -82,7 +82,8 @@ async fn forward(flags: &ForwardFlags, client: &Client, mut local: TcpStream, po
     local.set_nodelay(true)?;
     let container = flags.task.container(client, &flags.service).await?;
     let remote = client.hijack(&format!("/containers/{container}/dial?port={port}"), Bytes::new()).await?;
-    let ((mut pieces, mut to_remote), (mut from_local, mut to_local)) = (remote.split(true), local.split());
+    let (mut pieces, mut to_remote) = remote.split(true);
+    let (mut from_local, mut to_local) = local.split();
     // The local program may hang up at any time, which is not worth a message.
     let hung_up = |_| None;
     let download = async {

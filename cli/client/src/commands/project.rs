@@ -171,7 +171,8 @@ impl StackName {
 
     /// An ordinary stack may have the name that an environment would get.
     pub async fn for_change(self, client: &Client) -> anyhow::Result<String> {
-        let (is_environment, stack) = (self.environment.name().is_some(), self.get()?);
+        let is_environment = self.environment.name().is_some();
+        let stack = self.get()?;
         if is_environment && let Some(last) = super::apply::cluster::last_revision(client, &stack).await? {
             ensure!(
                 last.wanted.environment().is_some(),

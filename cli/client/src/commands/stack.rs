@@ -242,7 +242,8 @@ pub async fn roll_back(flags: RollbackFlags, client: &Client) -> anyhow::Result<
 }
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
-    let (apply, revisions) = (cluster::last_apply(client, stack).await?, revisions_of(client, stack).await);
+    let apply = cluster::last_apply(client, stack).await?;
+    let revisions = revisions_of(client, stack).await;
     match apply {
         Some(apply) if !apply.has_ended => {
             eprintln!("note: release {} is still being written or undone", apply.apply);
@@ -258,7 +259,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     if json {
         // They have the values of secrets that come from variables.
         revisions.iter_mut().for_each(|revision| revision.wanted.sources = None);
-        println!("{}", serde_json::to_string_pretty(&Vec::from_iter(revisions.into_iter().map(RevisionJson)))?);
+        println!("{}", serde_json::to_string_pretty(&revisions.into_iter().map(RevisionJson).collect::<Vec<_>>())?);
         return Ok(());
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
@@ -357,7 +358,8 @@ pub async fn remove(client: &Client, stack: &str) -> anyhow::Result<bool> {
     });
     gone.buffer_unordered(MAX_PARALLEL).try_collect::<()>().await?;
     if services.iter().any(|service| skep_proto::model::route::has_any(&service.spec.labels)) {
-        super::gateway::print_closed(&Vec::from_iter(services.iter().map(|one| one.spec.name.as_str())), client).await;
+        super::gateway::print_closed(&services.iter().map(|one| one.spec.name.as_str()).collect::<Vec<_>>(), client)
+            .await;
     }
     // Objects that stopping tasks use are removed once the tasks have ended.
     for (word, path, file) in files {

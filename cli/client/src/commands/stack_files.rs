@@ -81,7 +81,8 @@ pub struct File {
 pub async fn run(action: FilesAction, client: &Client) -> anyhow::Result<()> {
     use FilesAction::{Chown, Get, Ls, Put, Reset};
     let (Ls { file, .. } | Get { file, .. } | Put { file, .. } | Chown { file, .. } | Reset { file, .. }) = &action;
-    let (stack, path) = (file.stack.clone().get()?, &file.path);
+    let stack = file.stack.clone().get()?;
+    let path = &file.path;
     let node = file.node.as_ref().map(|node| format!("&node={}", encode(node))).unwrap_or_default();
     let route = |end: &str, query: &str| {
         format!("/skep/stacks/{}/storage/{end}?path={}{node}{query}", encode(&stack), encode(path))
@@ -92,7 +93,8 @@ pub async fn run(action: FilesAction, client: &Client) -> anyhow::Result<()> {
         Ls { format, .. } => list(client, &route("files", ""), name, format.as_deref()).await,
         Get { local, .. } => {
             // A container's devices and set-id programs would be root's on this machine.
-            let (route, to) = (route("archive", ""), (local != "-").then_some(local.as_str()));
+            let route = route("archive", "");
+            let to = (local != "-").then_some(local.as_str());
             copy::download(client, &route, name, to, |source, dir, options| extract_own(source, dir, options))
                 .await
                 .map(drop)

@@ -46,7 +46,9 @@ pub async fn run(command: SystemCommand, client: &Client) -> anyhow::Result<()> 
         SystemCommand::Df(flags) => disk_usage(flags, client).await,
         SystemCommand::Prune { all, volumes, flags } => {
             let mut kinds = vec![Unused::Containers, Unused::Networks];
-            kinds.extend(volumes.then_some(Unused::Volumes { all: false }));
+            if volumes {
+                kinds.push(Unused::Volumes { all: false });
+            }
             kinds.extend([Unused::Images { all }, Unused::BuildCache { all }]);
             flags.run(client, &kinds).await
         }
@@ -79,7 +81,8 @@ async fn dial_stdio(client: &Client) -> anyhow::Result<()> {
 }
 
 pub async fn version(flags: FormatFlags, commit: &str, client: &Client) -> anyhow::Result<()> {
-    let (version, api) = (env!("CARGO_PKG_VERSION"), API_VERSION.trim_start_matches('v'));
+    let version = env!("CARGO_PKG_VERSION");
+    let api = API_VERSION.trim_start_matches('v');
     if let Some(format) = flags.format {
         let format = Format::parse(&format)?;
         let own = json!({"Version": version, "ApiVersion": api, "GitCommit": commit});

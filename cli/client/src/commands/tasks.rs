@@ -86,7 +86,8 @@ fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, layout: 
     let mut table = Table::new(&["ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS"]);
     let mut above = String::new();
     for (name, task) in rows {
-        let (status, image) = (&task.status, task.spec.image());
+        let status = &task.status;
+        let image = task.spec.image();
         let error = match (status.err.is_empty(), whole || status.err.chars().count() <= 30) {
             (true, _) => String::new(),
             (false, true) => format!("\"{}\"", status.err),
@@ -144,7 +145,7 @@ mod tests {
         let tasks: Vec<Task> = serde_json::from_value(json!(tasks)).unwrap();
         let order = |layout| {
             let rendered = table(&tasks, &BTreeMap::new(), true, layout).render();
-            String::from_iter(rendered.lines().skip(1).map(|row| &row[..1]))
+            rendered.lines().skip(1).map(|row| &row[..1]).collect::<String>()
         };
         assert_eq!([order(Some(TasksOf::Stack)), order(None)], ["cba", "abc"]);
     }

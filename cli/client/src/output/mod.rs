@@ -22,7 +22,7 @@ pub struct Status {
 /// An error with its causes, on one line.
 pub fn chain(error: &anyhow::Error) -> String {
     // It may quote the output of containers.
-    Vec::from_iter(skep_proto::chain(error.as_ref()).split('\n').map(skep_proto::text::printable)).join("\n")
+    skep_proto::chain(error.as_ref()).split('\n').map(skep_proto::text::printable).collect::<Vec<_>>().join("\n")
 }
 
 /// The exit code for an error.

@@ -45,7 +45,8 @@ fn obstacle(spec: &ServiceSpec, address: IpAddr, network: &Network, state: &Stat
 }
 
 fn owner<'a>(spec: &ServiceSpec, network: &Network, address: IpAddr, state: &'a State) -> Option<&'a Service> {
-    let (id, all) = (network.id.to_string(), state.services().values().map(|service| &**service));
+    let id = network.id.to_string();
+    let all = state.services().values().map(|service| &**service);
     let mut others = all.filter(|other| !other.pending_delete && other.spec.annotations.name != spec.annotations.name);
     others.find(|other| fixed(&other.spec).any(|own| own == (&id, address)))
 }

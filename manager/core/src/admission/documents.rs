@@ -11,7 +11,8 @@ const PATH_BYTES: usize = 768;
 
 /// Returns the change that writes a document. A document with version 0 is created.
 pub fn put(document: &Document) -> Result<Change, ControlError> {
-    let (path, size) = (&document.path, document.content.0.len());
+    let path = &document.path;
+    let size = document.content.0.len();
     let invalid = |text: String| Err(ControlError::InvalidArgument(text));
     if path.len() > PATH_BYTES || path.matches('/').count() != 2 {
         return invalid(format!("{path:?} is no path of a document"));

@@ -20,7 +20,8 @@ pub fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Grou
             "the routing mesh {present} is already present: remove it first (docker network rm {present})"
         )));
     }
-    let (vni, subnets) = (Some(INGRESS_VNI), Vec::new());
+    let vni = Some(INGRESS_VNI);
+    let subnets = Vec::new();
     let network = Network { id, meta: Meta::default(), spec: spec.clone(), vni, subnets, pending_delete: false };
     let cluster = Cluster { ingress_removed: false, ..(**cluster(state)?).clone() };
     Ok(vec![Change::create(&network), Change::update(&cluster)].into())

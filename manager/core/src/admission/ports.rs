@@ -24,7 +24,8 @@ pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, cause: Cause, state:
     let was_on_host = old.is_some_and(|old| old.task.networks.iter().any(|network| network.target == "host"));
     let heeds_programs = cause == Cause::Change && !is_workload && !was_on_host;
     for (port, owner) in conflicts(spec, old, state) {
-        let (number, protocol) = (port.published.unwrap_or_default(), port.protocol.as_str());
+        let number = port.published.unwrap_or_default();
+        let protocol = port.protocol.as_str();
         return Err(match owner {
             Owner::Service(by, theirs) => to_control_error(Refusal::PortInUse {
                 port: number,
@@ -85,7 +86,7 @@ pub fn conflicts<'a, 's>(
 
 /// Returns the services that hold a port of the spec, or a port that the gateway needs for the spec's routes.
 pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
-    let mut found = Vec::from_iter(conflicts(spec, None, state).into_iter().map(|(_, owner)| owner));
+    let mut found: Vec<_> = conflicts(spec, None, state).into_iter().map(|(_, owner)| owner).collect();
     if spec.has_routes() && !state.has_routes() {
         let needed = gateway_ports(state);
         found.extend(owners(state).filter(|(number, _)| needed.contains(number)).map(|(_, owner)| owner));
@@ -117,7 +118,7 @@ pub fn has_ports_only_on(spec: &ServiceSpec, is_internal: impl Fn(&str) -> bool)
 /// Returns the ports of `spec` that open something that `old` has not opened.
 pub fn added<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Vec<&'a PortConfig> {
     let key = |port: &PortConfig, address| (port.protocol, port.published.ok_or(port.target), port.mode, address);
-    let known = BTreeSet::from_iter(old.into_iter().flat_map(ServiceSpec::ports).map(|port| key(port, port.address)));
+    let known: BTreeSet<_> = old.into_iter().flat_map(ServiceSpec::ports).map(|port| key(port, port.address)).collect();
     let is_known =
         |port: &PortConfig| [port.address, None].into_iter().any(|address| known.contains(&key(port, address)));
     spec.ports().filter(|port| !is_known(port)).collect()
@@ -128,7 +129,8 @@ pub fn added<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Vec<&'a Po
 pub fn release_dropped(endpoint: &mut Endpoint, spec: &ServiceSpec) {
     let key =
         |port: &PortConfig, number: Option<u16>| (port.protocol, number.ok_or(port.target), port.mode, port.address);
-    let asked = BTreeSet::from_iter(spec.ports().map(|port| key(port, port.published.filter(|n| *n != 0))));
+    let asked: BTreeSet<_> =
+        spec.ports().map(|port| key(port, port.published.filter(|n| *n != 0))).into_iter().collect();
     endpoint.ports.retain(|port| {
         let was_chosen = port.published.is_none_or(|number| crate::allocator::DYNAMIC_PORTS.contains(&number));
         asked.contains(&key(port, port.published)) || (was_chosen && asked.contains(&key(port, None)))

@@ -33,9 +33,11 @@ pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
 
 /// Returns the changes to closed paths that accompany the removal of a service.
 pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
-    let (routes, labels) = (service.spec.routing(), &service.spec.annotations.labels);
+    let routes = service.spec.routing();
+    let labels = &service.spec.annotations.labels;
     let close = |address: RouteAddress| {
-        let (id, stack) = (id_of(&address.to_string()), labels.get(STACK_LABEL).cloned().unwrap_or_default());
+        let id = id_of(&address.to_string());
+        let stack = labels.get(STACK_LABEL).cloned().unwrap_or_default();
         let content = ClosedRoute { address, service: service.spec.annotations.name.clone(), stack }.content();
         let meta = state.documents().get(id).map_or_else(Meta::default, |known| known.meta);
         Change::update(&Document { id, meta, path: Kind::ClosedRoute.path("", &id.to_string()), content })
@@ -56,7 +58,7 @@ pub fn open_dropped(old: &Service, spec: &ServiceSpec, state: &State) -> Vec<Cha
     if old.spec.has_routes_of(spec) {
         return Vec::new();
     }
-    let addresses = |routes: &[Route]| BTreeSet::from_iter(routes.iter().map(Route::address));
+    let addresses = |routes: &[Route]| routes.iter().map(Route::address).collect::<BTreeSet<_>>();
     let dropped = &addresses(old.routes()) - &addresses(spec.routes());
     dropped.iter().filter_map(|address| closed(address, state)).map(Change::delete).collect()
 }

@@ -116,7 +116,8 @@ pub fn changed_for(
     update: ServiceUpdate,
     state: &State,
 ) -> Result<Service, ControlError> {
-    let (mut service, cause) = (old.clone(), cause_of(applied, &update));
+    let mut service = old.clone();
+    let cause = cause_of(applied, &update);
     let mut spec = if update.rollback {
         let previous = old.previous.as_ref().ok_or_else(|| {
             ControlError::FailedPrecondition(format!(

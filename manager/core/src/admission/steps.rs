@@ -86,7 +86,9 @@ fn with_file_ids(mut spec: ServiceSpec, state: &State) -> ServiceSpec {
 }
 
 fn together(steps: Vec<Step>, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
-    let (mut next, mut all, mut documents) = (state.clone(), Vec::new(), BTreeSet::new());
+    let mut next = state.clone();
+    let mut all = Vec::new();
+    let mut documents = BTreeSet::new();
     for step in steps {
         let group = changes(step, &next, rng)?;
         next = next.after(group.clone()).map_err(to_control_error)?;
@@ -135,7 +137,7 @@ fn hand_over(
     rng: &mut dyn Rng,
 ) -> Result<Group, ControlError> {
     let present = from.iter().filter_map(|id| state.services().get(*id));
-    let mut changes = Vec::from_iter(present.flat_map(|old| services::remove(old, state).changes));
+    let mut changes: Vec<_> = present.flat_map(|old| services::remove(old, state).changes).collect();
     let freed = state.after(changes.clone().into()).map_err(to_control_error)?;
     let inherit = |spec| services::inherit_ports(ServiceId::random(rng), spec, &freed).ok();
     changes.extend(to.into_iter().filter_map(inherit));

@@ -7,7 +7,9 @@ use skep_proto::model::Document;
 pub(super) fn check_removal(workload: &Document) -> Result<(), ControlError> {
     let object = workload.object().unwrap_or_default();
     let Some(finalizer) = object["metadata"]["finalizers"].get(0) else { return Ok(()) };
-    let (namespace, resource, name) = (workload.namespace(), workload.resource(), workload.name());
+    let namespace = workload.namespace();
+    let resource = workload.resource();
+    let name = workload.name();
     Err(ControlError::FailedPrecondition(format!(
         "the service's workload has the finalizer {finalizer}: use `kubectl -n {namespace} delete {resource} {name}`"
     )))

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn a_plan_reads_only_the_services_that_have_changed() {
-        let (mut world, mut allocator) = (World::new(), Allocator::default());
+        let mut world = World::new();
+        let mut allocator = Allocator::default();
         let mut read_after = |names: std::ops::Range<usize>| {
             for name in names {
                 world.add_service(&format!("s{name}"), ServiceMode::Replicated { replicas: 0 }, |_| ());

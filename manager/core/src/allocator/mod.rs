@@ -82,7 +82,8 @@ enum Unavailable {
 impl Allocator {
     /// Plans all missing allocations.
     pub fn plan_missing(&mut self, state: &State) -> Plan {
-        let (backlog, mut plan) = (&mut self.0, Plan::default());
+        let backlog = &mut self.0;
+        let mut plan = Plan::default();
         backlog.update(state);
         let mut allocations = Allocations { fixed: backlog.fixed_addresses(), ..Allocations::default() };
         networks(state, &backlog.networks, &mut allocations, &mut plan);
@@ -245,7 +246,8 @@ fn task(state: &State, handle: u32, row: &TaskRow, allocations: &mut Allocations
         let network = allocated(state, network.id, allocations)?;
         let asked = attached.address.map(IpAddr::V4).into_iter().chain(state.asked_address6(handle).map(IpAddr::V6));
         let addresses = addresses_for(state, network, &asked.collect::<Vec<_>>(), allocations)?;
-        let (task, addresses) = (row.reference(handle), vec![(attached.network, addresses)]);
+        let task = row.reference(handle);
+        let addresses = vec![(attached.network, addresses)];
         return Ok(Group::of(Change::Allocate { task, if_version: row.version, addresses }));
     }
     let spec = state.spec_of(row).ok_or(Unavailable::Later)?;
@@ -355,7 +357,8 @@ fn free_address(
     allocations: &mut Allocations,
 ) -> Result<IpNet, Unavailable> {
     let reference = state.networks().reference(network.id).ok_or_else(network_gone)?;
-    let (handle, family) = (reference.handle(), Family::of(subnet.gateway));
+    let handle = reference.handle();
+    let family = Family::of(subnet.gateway);
     if let Some(text) = allocations.full.get(&(handle, family)) {
         return Err(Unavailable::Impossible(text.clone()));
     }

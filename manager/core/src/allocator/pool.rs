@@ -30,7 +30,8 @@ pub(super) fn next_free(pools: &[IpNet], family: Family, size: u8, taken: &Claim
     let width = u32::from(bits(family).checked_sub(size)?);
     let step = 1u128.checked_shl(width)?;
     for pool in pools.iter().filter(|pool| Family::of(pool.addr()) == family) {
-        let (mut at, end) = (number(pool.network()), number(pool.broadcast()));
+        let mut at = number(pool.network());
+        let end = number(pool.broadcast());
         while at.checked_add(step - 1).is_some_and(|last| last <= end) {
             let net = IpNet::new(address(family, at)?, size).ok()?;
             let Some(last) = taken.overlap(net) else { return Some(net) };

@@ -14,7 +14,8 @@ fn on(network: skep_proto::model::NetworkId) -> Vec<NetworkAttachmentSpec> {
 #[test]
 fn networks_get_identifiers_and_subnets_that_do_not_overlap() {
     let mut world = World::new().nodes(1);
-    let (a, b) = (world.add_network("a"), world.add_network("b"));
+    let a = world.add_network("a");
+    let b = world.add_network("b");
     world.settle();
     let view = world.view();
     let of =

@@ -27,8 +27,9 @@ pub struct Number {
 impl Number {
     /// `same` is the last revision, if the apply only repeats it.
     pub fn of(state: &dyn ClusterState, stack: &str, history: &History, same: Option<u64>) -> Self {
-        let (mut others, next, is_first) =
-            (StoredRelease::all(state, stack), next_number(state, stack), history.next_number() == 1);
+        let mut others = StoredRelease::all(state, stack);
+        let next = next_number(state, stack);
+        let is_first = history.next_number() == 1;
         let last = others.pop().map(|last| last.release);
         // Plans do not see the undo of a release of the stack's other files until a release with a later number exists.
         let hides_undo = |number| others.iter().any(|one| one.undo().is_some_and(|undo| undo.apply > Some(number)));
@@ -69,8 +70,8 @@ pub fn release(
         can_undo: proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment,
         ..Release::default()
     };
-    let (mut replaced, mut removed) =
-        (BTreeMap::from_iter(takeover.replaced().map(|one| (one.key(), one))), Vec::new());
+    let mut replaced: BTreeMap<_, _> = takeover.replaced().map(|one| (one.key(), one)).into_iter().collect();
+    let mut removed = Vec::new();
     for step in &plan.steps {
         replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
         match step {
@@ -122,7 +123,7 @@ pub fn release(
         // An undo does not bring back a service whose storage has passed to a service that has served, because both
         // would write to that storage.
         let served = other.release.services.keys().filter(|name| has_served(name));
-        let served = Vec::from_iter(served.filter_map(|name| state.service_named(name)));
+        let served: Vec<_> = served.filter_map(|name| state.service_named(name)).collect();
         let has_heir = |old: &ServiceSpec| {
             served.iter().map(|service| &service.spec).any(|new| {
                 let name = &new.annotations.name;
@@ -134,7 +135,7 @@ pub fn release(
         let inherited = before.iter().filter(|one| !has_served(&one.name) && !one.service().is_some_and(has_heir));
         replaced.extend(inherited.map(|one| (one.key(), one.clone())));
     }
-    let replaced = Vec::from_iter(replaced.into_values());
+    let replaced: Vec<_> = replaced.into_values().collect();
     if release.can_undo || proposal.wanted.is_rollback {
         release.one_offs = one_offs(&release, plan, &replaced, state);
     }
@@ -150,21 +151,24 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     if present.is_empty() && replaced.is_empty() {
         return BTreeSet::new();
     }
-    let mut specs = BTreeMap::from_iter(present.iter().map(|one| (&one.spec.annotations.name, &one.spec)));
+    let mut specs: BTreeMap<_, _> = present.iter().map(|one| (&one.spec.annotations.name, &one.spec)).collect();
     specs.extend(plan.written());
     let dependencies = specs.values().flat_map(|spec| spec.dependencies());
     let awaited = dependencies.filter(|one| one.condition != Condition::Started);
-    let awaited = BTreeSet::from_iter(awaited.map(|one| &one.service));
-    let running = BTreeSet::from_iter(replaced.iter().filter_map(|one| match &one.earlier {
-        Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
-        Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
-        Earlier::Service { .. } | Earlier::Network(_) => None,
-    }));
+    let awaited: BTreeSet<_> = awaited.map(|one| &one.service).into_iter().collect();
+    let running: BTreeSet<_> = replaced
+        .iter()
+        .filter_map(|one| match &one.earlier {
+            Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
+            Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
+            Earlier::Service { .. } | Earlier::Network(_) => None,
+        })
+        .collect();
     let removed =
         replaced.iter().filter(|one| running.contains(&one.name) && !release.services.contains_key(&one.name));
-    let removed = Vec::from_iter(removed.filter_map(Replaced::service).map(program));
-    let earlier =
-        BTreeSet::from_iter(StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs));
+    let removed: Vec<_> = removed.filter_map(Replaced::service).map(program).collect();
+    let earlier: BTreeSet<_> =
+        StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs).collect();
     let is_one_off = |name: &String, spec: &ServiceSpec| {
         let service = state.service_named(name);
         let replaces_server = running.contains(name)

@@ -51,12 +51,14 @@ pub fn shared_storage(wanted: &Wanted, state: &dyn ClusterState) -> Result<Vec<L
 fn lost_hosts(wanted: &Wanted, last: &Wanted) -> Option<Refusal> {
     let files = |one: &Wanted| {
         let paths = one.sources.as_ref()?.env_files.iter().flatten();
-        Some(Vec::from_iter(paths.filter_map(|path| Path::new(path).file_name()).map(ToOwned::to_owned)))
+        Some(paths.filter_map(|path| Path::new(path).file_name()).map(ToOwned::to_owned).collect::<Vec<_>>())
     };
     let hosts = |one: &Wanted| {
-        BTreeSet::from_iter(one.services.values().flat_map(|spec| spec.routes()).map(|route| route.host.clone()))
+        one.services.values().flat_map(|spec| spec.routes()).map(|route| route.host.clone()).collect::<BTreeSet<_>>()
     };
-    let (stack, present, new) = (&wanted.name, hosts(last), hosts(wanted));
+    let stack = &wanted.name;
+    let present = hosts(last);
+    let new = hosts(wanted);
     let host = present.first()?;
     let is_other = files(wanted)? != files(last)? && !new.is_empty() && present.is_disjoint(&new);
     let message = format!(

@@ -49,7 +49,8 @@ pub(crate) fn decide(
     let observed = observe::observe(state, wanted, proposal.contents, &history);
     let mut plan = whole_plan(proposal, (&history, &observed), &mut remarks, state)?;
     let mut warnings = trial::check(&mut plan, wanted, state);
-    let (mut changes, mut invalid) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut invalid = Vec::new();
     for step in &plan.steps {
         match change_for(step, proposal, state) {
             Ok(change) => changes.push(change),
@@ -67,7 +68,8 @@ pub(crate) fn decide(
     warnings.extend(first_start::warnings(&plan).into_iter().chain(hidden_services(state, wanted)));
     let losses = Loss::unaccepted(&plan.losses, proposal.accepted_losses);
     let refusals = [missing, plan.refusals.clone(), invalid, losses].concat();
-    let (stack, storage) = (state.stack(&wanted.name)?, storage::record_after(wanted, state)?);
+    let stack = state.stack(&wanted.name)?;
+    let storage = storage::record_after(wanted, state)?;
     if proposal.dry_run || !refusals.is_empty() || (proposal.stop_at_doubts && !plan.doubts.is_empty()) {
         return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
     }
@@ -178,7 +180,7 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
         let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
         same.is_some() && plan.drift.is_empty() && matches!(update, Some(UpdateState::Updating | UpdateState::Paused))
     };
-    let written = BTreeSet::from_iter(plan.written().map(|(name, _)| name));
+    let written: BTreeSet<_> = plan.written().map(|(name, _)| name).into_iter().collect();
     // A task in the network namespace of another one is replaced with it.
     let joins_written =
         |spec: &ServiceSpec| spec.task.shared_network().is_some_and(|owner| written.contains(&owner.to_owned()));
@@ -195,7 +197,8 @@ fn change_for(step: &Step, proposal: &Proposal<'_>, state: &dyn ClusterState) ->
             Change::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
         }
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
-            let (spec, present) = (Box::new(proposal.rules.service(spec)?), state.service_named(name));
+            let spec = Box::new(proposal.rules.service(spec)?);
+            let present = state.service_named(name);
             let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
             let successors = present.map(|present| successors(&present)).unwrap_or_default();
             Change::new(name, Object::Service { spec, replaces, successors })
@@ -210,14 +213,17 @@ fn change_for(step: &Step, proposal: &Proposal<'_>, state: &dyn ClusterState) ->
 }
 
 fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>) -> Result<Object, String> {
-    let (word, limit) = (kind.word(), kind.limit());
+    let word = kind.word();
+    let limit = kind.limit();
     let content = proposal.contents.get(position).cloned().flatten();
     let mut content = content.ok_or_else(|| format!("the request has no content for the {word} {name}"))?;
     if content.data.0.len() >= limit {
         return Err(format!("the {word} {name} has {} bytes, and must have less than {limit}", content.data.0.len()));
     }
     content.labels.insert(FILE_LABEL.to_owned(), proposal.wanted.files[position].key.clone());
-    content.labels.extend(content.data.0.is_empty().then(|| (EMPTY_LABEL.to_owned(), "true".to_owned())));
+    if content.data.0.is_empty() {
+        content.labels.push((EMPTY_LABEL.to_owned(), "true".to_owned()));
+    }
     Ok(Object::File(kind, content))
 }
 

@@ -53,7 +53,8 @@ pub fn observe(
     }
     let used = state.volumes().into_iter();
     for record in used.filter(|record| record.users.iter().any(|user| observed.services.contains_key(&user.service))) {
-        let (name, node) = (record.name().to_owned(), record.owner);
+        let name = record.name().to_owned();
+        let node = record.owner;
         observed.volumes.push(VolumeSeen { name, node, users: record.users.clone() });
     }
     for found in files(state).into_iter().filter(|file| file.is_part_of(stack)) {
@@ -88,7 +89,9 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
         observed.rolled_back.insert(name.clone(), specs.cloned().collect());
     }
     let spec = with_network_names(&found.spec, state);
-    observed.stopped.extend(has_stopped(state, found).then(|| name.clone()));
+    if has_stopped(state, found) {
+        observed.stopped.push(name.clone());
+    }
     let lacks_folder =
         |task: &skep_proto::model::Task| matches!(task.status.reason, Some(Reason::BindSourceMissing { .. }));
     if wanted.services.get(name).is_some_and(|new| creates_another_folder(&spec, new))
@@ -128,7 +131,8 @@ fn creates_another_folder(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 
 /// Refusals for the external networks, secrets and configs that do not exist.
 pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_proto::model::stack::plan::Plan) -> Vec<Refusal> {
-    let (networks, files) = (state.networks(), files(state));
+    let networks = state.networks();
+    let files = files(state);
     let exists = |name: &&String| {
         ["host", "bridge", "none"].contains(&name.as_str())
             || networks.iter().any(|n| n.spec.annotations.name == **name)
@@ -144,7 +148,8 @@ pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_proto::mod
     let names: BTreeSet<_> = files.iter().map(|file| (file.kind, &file.annotations.name)).collect();
     let absent = wanted.files.iter().filter(|file| !file.has_content && !names.contains(&(file.kind, &file.name)));
     let files = absent.map(|file| {
-        let (word, name) = (file.kind.word(), &file.name);
+        let word = file.kind.word();
+        let name = &file.name;
         (
             name,
             format!(

@@ -18,7 +18,7 @@ use crate::apply::plan::Observed;
 /// specs are unchanged.
 pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &dyn ClusterState) {
     if wanted.is_rollback {
-        let notes = Vec::from_iter(plan.steps.iter().filter_map(|step| older_secrets(step, observed)));
+        let notes: Vec<_> = plan.steps.iter().filter_map(|step| older_secrets(step, observed)).collect();
         plan.notes.extend(notes);
         return;
     }
@@ -27,9 +27,11 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
     let waiting = wanted.services.keys().filter_map(|name| state.service_named(name));
     let waiting = waiting.filter(|service| service.clearance.is_some_and(|own| !own.is_cleared));
     let changed = plan.written().map(|(_, spec)| spec.clone());
-    let needed = awaited_one_offs(&Vec::from_iter(changed.chain(waiting.map(|service| service.spec.clone()))));
-    let (mut again, stack, all) = (Vec::new(), state.stack(&wanted.name).unwrap_or_default(), specs(wanted));
-    let run_once = BTreeSet::from_iter(one_offs(&all).map(|spec| &spec.annotations.name));
+    let needed = awaited_one_offs(&changed.chain(waiting.map(|service| service.spec.clone())).collect::<Vec<_>>());
+    let mut again = Vec::new();
+    let stack = state.stack(&wanted.name).unwrap_or_default();
+    let all = specs(wanted);
+    let run_once: BTreeSet<_> = one_offs(&all).map(|spec| &spec.annotations.name).into_iter().collect();
     for (name, seen) in observed.services.iter().filter(|(name, _)| wanted.services.contains_key(*name)) {
         let Some(service) = state.service_named(name) else { continue };
         let step_has_failed = service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run.has_failed);
@@ -46,7 +48,8 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
             () => continue,
         };
         if !is_written(plan, name) {
-            let (mut spec, mut difference) = (seen.spec.clone(), Box::new(Difference::none(&seen.spec)));
+            let mut spec = seen.spec.clone();
+            let mut difference = Box::new(Difference::none(&seen.spec));
             difference.force(&mut spec, service.spec.task.force_update);
             again.push(Step::ChangeService {
                 name: name.clone(),
@@ -102,7 +105,7 @@ pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
 /// Returns the wanted specs with the restart policy that each gets in the cluster. In `wanted`, a service without a
 /// `restart` key still has Swarm's default policy.
 fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
-    let mut specs = Vec::from_iter(wanted.services.values().cloned());
+    let mut specs: Vec<_> = wanted.services.values().cloned().into_iter().collect();
     for spec in specs.iter_mut().filter(|spec| !spec.is_exposed()) {
         if wanted.directives.life_cycles.get(&spec.annotations.name) == Some(&LifeCycle::ComposeDefault) {
             spec.task.restart.get_or_insert_default().condition = RestartCondition::None;
@@ -172,7 +175,7 @@ fn without_resolved(spec: &ServiceSpec) -> ServiceSpec {
 fn older_secrets(step: &Step, observed: &Observed) -> Option<String> {
     let Step::ChangeService { name, spec, .. } = step else { return None };
     let all = newer_secrets(spec, &observed.services.get(name)?.spec);
-    let pairs = Vec::from_iter(all.iter().map(|(old, today)| format!("{old} in place of {today}"))).join(", ");
+    let pairs = all.iter().map(|(old, today)| format!("{old} in place of {today}")).collect::<Vec<_>>().join(", ");
     (!all.is_empty()).then(|| {
         format!("service {name} gets an older secret again ({pairs}); --keep-secrets keeps the current secrets")
     })

@@ -29,21 +29,25 @@ pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<S
 
 /// The length of the longest chain of dependencies below each service. Services in a cycle get no entry.
 fn depths(waits: BTreeMap<String, Vec<String>>) -> BTreeMap<String, usize> {
-    let (mut left, mut waited) = (BTreeMap::new(), BTreeMap::<&String, Vec<&String>>::new());
+    let mut left = BTreeMap::new();
+    let mut waited = BTreeMap::<&String, Vec<&String>>::new();
     for (name, others) in &waits {
-        let others = Vec::from_iter(others.iter().filter(|other| waits.contains_key(*other)));
+        let others: Vec<_> = others.iter().filter(|other| waits.contains_key(*other)).collect();
         left.insert(name, others.len());
         others.into_iter().for_each(|other| waited.entry(other).or_default().push(name));
     }
-    let mut level = Vec::from_iter(left.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name));
-    let (mut depths, mut depth) = (BTreeMap::new(), 0);
+    let mut level: Vec<_> = left.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name).collect();
+    let mut depths = BTreeMap::new();
+    let mut depth = 0;
     while !level.is_empty() {
         for name in std::mem::take(&mut level) {
             depths.insert(name.clone(), depth);
             for other in waited.remove(name).unwrap_or_default() {
                 let count = left.entry(other).or_insert(1);
                 *count -= 1;
-                level.extend((*count == 0).then_some(other));
+                if *count == 0 {
+                    level.push(other);
+                }
             }
         }
         depth += 1;

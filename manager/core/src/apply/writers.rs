@@ -17,14 +17,17 @@ use skep_proto::model::{Dialect, Service, ServiceMode, Task, TaskState};
 
 /// Orders or refuses the plan, and names the writers that stay.
 pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState) {
-    let (wanted, new) = (proposal.wanted, new_writers(plan, state));
+    let wanted = proposal.wanted;
+    let new = new_writers(plan, state);
     let removed = plan
         .steps
         .iter()
         .filter_map(|step| if let Step::RemoveService { name, .. } = step { Some(name) } else { None });
-    let (removed, mut first) = (BTreeSet::from_iter(removed), BTreeSet::new());
+    let removed: BTreeSet<_> = removed.into_iter().collect();
+    let mut first = BTreeSet::new();
     for service in &state.services() {
-        let (other, name) = (&service.spec, &service.spec.annotations.name);
+        let other = &service.spec;
+        let name = &service.spec.annotations.name;
         if wanted.services.contains_key(name) || other.annotations.labels.contains_key(RUN_OF_LABEL) {
             continue;
         }
@@ -52,7 +55,9 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState)
         } else if !other.annotations.is_of(&wanted.name) {
             // The note omits the service's name, which a token limited to this stack must not learn.
             let note = format!("a service outside this stack writes to {source} too");
-            plan.notes.extend((!plan.notes.contains(&note)).then_some(note));
+            if !plan.notes.contains(&note) {
+                plan.notes.push(note);
+            }
         } else if (is_doubted || is_alike) && !may_stay {
             let message = format!(
                 "{successor} would write to {source} beside {name}, which is not in these files: if it was renamed, add \
@@ -74,11 +79,15 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
     if new.is_empty() {
         return Vec::new();
     }
-    let planned = BTreeMap::from_iter(plan.steps.iter().filter_map(|step| match step {
-        Step::ChangeService { name, spec, .. } => Some((name, Some(&spec.task))),
-        Step::RemoveService { name, .. } => Some((name, None)),
-        _ => None,
-    }));
+    let planned: BTreeMap<_, _> = plan
+        .steps
+        .iter()
+        .filter_map(|step| match step {
+            Step::ChangeService { name, spec, .. } => Some((name, Some(&spec.task))),
+            Step::RemoveService { name, .. } => Some((name, None)),
+            _ => None,
+        })
+        .collect();
     let loss = |old: &Arc<Service>| {
         let name = &old.spec.annotations.name;
         let next = planned.get(name).copied().unwrap_or(Some(&old.spec.task))?;
@@ -86,7 +95,7 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
         let dropped = tasks.iter().flat_map(|task| task.spec.written()).filter(|source| !next.writes_to(source));
         let taken = |its: MountSource| new.iter().find(|(_, source)| source.overlaps(&its));
         let (MountPoint { service: successor, .. }, source) =
-            BTreeSet::from_iter(dropped).into_iter().find_map(taken)?;
+            dropped.into_iter().collect::<BTreeSet<_>>().into_iter().find_map(taken)?;
         let text = format!(
             "{successor} would write to {source} while the present tasks of {name} still do: run `skep service rm \
              {name}` first, which keeps its data"

@@ -63,7 +63,8 @@ fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
     if !may_start(view, task) || pre_deploy::is_step(task.spec_version) {
         return None;
     }
-    let (service, is_new) = (view.service(task.service?)?, task.state < TaskState::Running);
+    let service = view.service(task.service?)?;
+    let is_new = task.state < TaskState::Running;
     if service.spec_version == task.spec_version {
         // A new service has no update status, but counts as updating: it may have taken its ports from a renamed
         // service.
@@ -210,7 +211,7 @@ fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Ve
     let attachments = with_template.filter(|spec| spec.target.parse() == Ok(network));
     let mut templates = attachments.flat_map(|spec| &spec.aliases).filter(|alias| is_template(alias)).peekable();
     if templates.peek().is_none() {
-        return Vec::from_iter(of_compose);
+        return of_compose.into_iter().collect::<Vec<_>>();
     }
     let context = TaskContext::of_slot(&service.spec.annotations.name, task.slot);
     // A template that cannot be expanded names no task.
@@ -296,7 +297,8 @@ pub fn overlay(network: &Network, data_path_port: u16) -> Option<OverlayNetwork>
 /// down stays a peer, because its tasks may still run.
 pub fn peer(node: &Node) -> Option<Peer> {
     let data_path = node.description.data_path.clone();
-    let (wireguard, ipv4_only) = (node.description.wireguard.clone(), node.description.ipv4_only);
+    let wireguard = node.description.wireguard.clone();
+    let ipv4_only = node.description.ipv4_only;
     let serves_api = node.manager.is_some() && node.state != NodeState::Down;
     let peer = Peer {
         node: node.id,

@@ -158,7 +158,8 @@ impl ClusterView for State {
         if current.spec.has_routes() && !route::has_any(&service_labels) && !is_step {
             service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());
         }
-        let (mut task, logins) = ((*shared.task).clone(), Logins::of(self.document_at(&Logins::path()).as_deref()));
+        let mut task = (*shared.task).clone();
+        let logins = Logins::of(self.document_at(&Logins::path()).as_deref());
         for container in &mut task.containers {
             container.registry_auth =
                 logins.for_image(&service_labels, &container.image, container.registry_auth.take());

@@ -31,8 +31,8 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
         })
         .count()
     };
-    let (present, earlier) =
-        (running(service.spec_version), service.previous.as_ref().map(|p| running(p.spec_version)));
+    let present = running(service.spec_version);
+    let earlier = service.previous.as_ref().map(|p| running(p.spec_version));
     let rules = CanaryRules::of(spec);
     let undoes_failures = service.spec.update.as_ref().is_some_and(|u| u.failure_action == FailureAction::Rollback);
     // The target of a rollback stays the spec that has proved itself.
@@ -52,7 +52,8 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
     }
     if is_new && !is_rollback {
         let previous = service.previous.as_ref().map(|previous| previous.spec_version);
-        let (stable, now) = (service.canary.map(|canary| canary.stable).or(previous), state.now());
+        let stable = service.canary.map(|canary| canary.stable).or(previous);
+        let now = state.now();
         service.canary = rules.and(stable).map(|stable| Canary { stable, began: now, step: 0, since: now });
     }
 }

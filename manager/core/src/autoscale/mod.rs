@@ -99,7 +99,9 @@ impl Planner for Autoscaler {
             self.histories.remove(&id);
             return Plan::default();
         };
-        let (measurements, nothing, now) = (self.reports.measurements(), Measured::default(), env.now);
+        let measurements = self.reports.measurements();
+        let nothing = Measured::default();
+        let now = env.now;
         let input = Input { state, reference, service, measured: measurements.of(id).unwrap_or(&nothing), now };
         let is_judged = answers::is_watched(service);
         if is_judged {
@@ -118,7 +120,7 @@ impl Planner for Autoscaler {
         if wanted.as_ref().is_some_and(|wanted| wanted.is_together) {
             let group = together::plan(state, service, &measurements, (history.watched_since(now), now));
             if group.is_some() || replicas == 0 {
-                return Plan { groups: Vec::from_iter(group), recheck_at: None };
+                return Plan { groups: group.into_iter().collect(), recheck_at: None };
             }
         }
         let changed = service.canary.and_then(|canary| canary::judge(&input, canary)).or_else(|| {
@@ -130,7 +132,7 @@ impl Planner for Autoscaler {
             scaled.decision = Some(Decision { at: now, text: format!("scaled from {replicas} to {count}: {why}") });
             Some(scaled)
         });
-        let groups = Vec::from_iter(changed.map(|service| Group::of(Change::update(&service))));
+        let groups: Vec<_> = changed.map(|service| Group::of(Change::update(&service))).into_iter().collect();
         Plan { groups, recheck_at: (replicas > 0).then(|| now.after(PERIOD)) }
     }
 }

@@ -130,7 +130,8 @@ fn needs(input: &Input<'_>, wanted: &Autoscale, replicas: u64) -> Vec<Need> {
 /// Returns the number of tasks that a load needs. Tasks without a measurement count as idle when scaling up, and as
 /// being at the target when scaling down.
 fn tasks_for(load: f64, missing: u64, target: u64, replicas: u64) -> u64 {
-    let (least, present) = (load / target as f64, replicas as f64);
+    let least = load / target as f64;
+    let present = replicas as f64;
     let most = least + missing as f64;
     if least > present * (1.0 + TOLERANCE) {
         least.ceil() as u64

@@ -93,7 +93,7 @@ impl Site {
     }
 
     fn images(&self) -> Vec<String> {
-        let mut all = Vec::from_iter(self.running().iter().map(|task| task.spec.containers[0].image.clone()));
+        let mut all: Vec<_> = self.running().iter().map(|task| task.spec.containers[0].image.clone()).collect();
         all.sort();
         all
     }
@@ -132,7 +132,8 @@ fn a_tenfold_load_is_followed_within_15_seconds_and_left_after_the_window() {
 #[test]
 fn a_steady_load_with_noise_never_oscillates() {
     for mean in [9.0, 20.0, 33.0, 55.0, 100.0] {
-        let (mut site, mut rng) = (Site::new(1, "autoscale.max=50 autoscale.requests=10"), StdRng::seed_from_u64(1));
+        let mut site = Site::new(1, "autoscale.max=50 autoscale.requests=10");
+        let mut rng = StdRng::seed_from_u64(1);
         let mut noisy = |site: &Site| requests(mean * rng.random_range(0.8..1.2))(site);
         site.run(600, &mut noisy);
         let counts = site.run(1800, &mut noisy);
@@ -185,7 +186,7 @@ fn a_good_canary_takes_its_steps_and_then_replaces_all_tasks() {
 fn a_bad_canary_is_rolled_back_without_touching_the_old_tasks() {
     for ends in [false, true] {
         let mut site = Site::new(2, "canary.steps=10");
-        let before = Vec::from_iter(site.running().iter().map(|task| task.id));
+        let before: Vec<_> = site.running().iter().map(|task| task.id).collect();
         site.update("first");
         site.update("second");
         assert_eq!(site.images(), ["image", "image", "second"]);
@@ -197,7 +198,7 @@ fn a_bad_canary_is_rolled_back_without_touching_the_old_tasks() {
         let expected = if ends { "has ended" } else { "canary failed 5 of 25 requests, before 0 of 225" };
         assert!(site.decision().ends_with(expected), "{}", site.decision());
         site.run(30, |_| {});
-        assert_eq!(Vec::from_iter(site.running().iter().map(|task| task.id)), before);
+        assert_eq!(site.running().iter().map(|task| task.id).collect::<Vec<_>>(), before);
         assert_eq!((site.service().canary, &*site.service().spec.task.containers[0].image), (None, "image"));
     }
 }
@@ -300,7 +301,8 @@ fn fails_in_watch(rng: &mut StdRng, per_second: u64, (before, after): (f64, f64)
         let requests = per_second * seconds;
         Tally { requests, failures: (0..requests).filter(|_| rng.random_bool(share)).count() as u64 }
     };
-    let (old, mut new) = (tally(45, before), Tally::default());
+    let old = tally(45, before);
+    let mut new = Tally::default();
     (0..4).any(|_| {
         new.add(tally(2, after));
         answers::is_clearly_worse(old, new)

@@ -24,10 +24,10 @@ pub(super) fn plan(
     (watched_since, now): (Timestamp, Timestamp),
 ) -> Option<Group> {
     let others = others_of_stack(state, &service.spec, |other| idle_time(other).is_some());
-    let members = Vec::from_iter([service].into_iter().chain(others));
+    let members: Vec<_> = [service].into_iter().chain(others).collect();
     let idle = members.iter().copied().filter_map(idle_time).max()?;
     let is_recent = |at: Timestamp| now.since(at) < idle;
-    let measured = Vec::from_iter(members.iter().filter_map(|member| measurements.of(member.id)));
+    let measured: Vec<_> = members.iter().filter_map(|member| measurements.of(member.id)).collect();
     let is_requested = measured.iter().filter_map(|one| one.last_request).any(is_recent);
     let (asleep, mut working): (Vec<&Service>, Vec<&Service>) = members.iter().partition(|member| is_asleep(member));
     working.retain(|member| !has_ended(state, member));
@@ -82,5 +82,5 @@ fn scale(services: &[&Service], replicas: u64, why: &str, now: Timestamp) -> Gro
         scaled.decision = Some(Decision { at: now, text: format!("scaled to {replicas}: {why}") });
         Change::update(&scaled)
     };
-    Vec::from_iter(services.iter().map(scaled)).into()
+    services.iter().map(scaled).collect::<Vec<_>>().into()
 }

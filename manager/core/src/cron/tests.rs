@@ -371,7 +371,8 @@ fn decisions_survive_a_snapshot() {
     world.pass(30 * MINUTE);
     world.update_service(id, |s| s.spec.task.containers[0].image = "second".into());
     world.settle();
-    let (kept, state) = (runs(&world, id), world.reopened());
+    let kept = runs(&world, id);
+    let state = world.reopened();
     assert_eq!(state.services().get(id).unwrap().runs, Some(kept));
     assert_eq!(state.digest(), world.view().digest());
     let reference = state.services().reference(id).unwrap();
@@ -412,7 +413,8 @@ proptest! {
         let mut world = world();
         let policy = if replace { "replace" } else { "forbid" };
         let id = job(&mut world, &[(SCHEDULE_LABEL, "*/10 * * * *"), (CONCURRENCY_LABEL, policy)]);
-        let (mut last, mut known) = (runs(&world, id), 0);
+        let mut last = runs(&world, id);
+let mut known = 0;
         for event in events {
             match event {
                 Event::Pass(seconds) => {
@@ -468,6 +470,7 @@ fn check(world: &World, id: ServiceId, last: &mut ScheduledRuns, known: &mut u64
         prop_assert_eq!(now.iteration, last.iteration, "no run without a time");
     }
     prop_assert!(iterations(&world.running(id)).len() <= 1, "runs do not overlap");
-    (*last, *known) = (now, now.iteration);
+    *last = now;
+    *known = now.iteration;
     Ok(())
 }

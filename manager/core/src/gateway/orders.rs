@@ -51,7 +51,7 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
         id: service.id,
         name: service.spec.annotations.name.clone(),
         labels: service.spec.route_labels().into_iter().chain(stack).collect(),
-        secrets: BTreeSet::from_iter(route::secrets(all)).into_iter().filter_map(content).collect(),
+        secrets: route::secrets(all).into_iter().collect::<BTreeSet<_>>().into_iter().filter_map(content).collect(),
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
         earlier_ports: earlier_ports(service),
@@ -76,9 +76,11 @@ fn earlier_ports(service: &Service) -> BTreeMap<String, u16> {
         |status: &UpdateStatus| matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let is_updating = service.update_status.as_ref().is_some_and(|status| !is_over(status));
     let Some(previous) = service.previous.as_ref().filter(|_| is_updating) else { return BTreeMap::new() };
-    let ports =
-        |spec: &ServiceSpec| BTreeMap::from_iter(spec.routes().iter().map(|route| (route.address(), route.port)));
-    let (mut earlier, present) = (ports(&previous.spec), ports(&service.spec));
+    let ports = |spec: &ServiceSpec| {
+        spec.routes().iter().map(|route| (route.address(), route.port)).collect::<BTreeMap<_, _>>()
+    };
+    let mut earlier = ports(&previous.spec);
+    let present = ports(&service.spec);
     earlier.retain(|address, port| present.get(address).is_some_and(|now| now != port));
     earlier
 }

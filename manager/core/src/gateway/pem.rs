@@ -11,7 +11,8 @@ use skep_proto::model::Timestamp;
 pub fn validity(text: &str) -> Option<(Timestamp, Timestamp)> {
     let chain = pem::certificates(text).ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
-    let [from, to] = [leaf.validity().not_before, leaf.validity().not_after];
+    let from = leaf.validity().not_before;
+    let to = leaf.validity().not_after;
     let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
     Some((time(from.timestamp()), time(to.timestamp())))
 }

@@ -154,8 +154,13 @@ pub fn issued(record: &mut CertificateRecord, pem: String, issuer: String, now: 
     // Where a clock is wrong, a new certificate may seem to be due at once.
     let life = expires.since(from);
     let renew_at = from.after(if life < SHORT_LIFE { life / 2 } else { life * 2 / 3 }.max(LOOKUP));
-    (record.pem.0, record.issuer, record.expires, record.renew_at) = (pem, issuer, expires, renew_at);
-    (record.order, record.failure, record.ask_at) = (None, None, None);
+    record.pem.0 = pem;
+    record.issuer = issuer;
+    record.expires = expires;
+    record.renew_at = renew_at;
+    record.order = None;
+    record.failure = None;
+    record.ask_at = None;
 }
 
 pub fn failed(

@@ -45,7 +45,8 @@ impl<'a> Secrets<'a> {
     }
 
     pub fn check_users(&mut self, route: &Route) -> Result<(), SecretError> {
-        let (name, state) = (&route.basic_auth, self.state);
+        let name = &route.basic_auth;
+        let state = self.state;
         if name.is_empty() {
             return Ok(());
         }

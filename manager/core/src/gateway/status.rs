@@ -18,7 +18,9 @@ use crate::store::State;
 /// The routes of services, the closed paths, and the rules of Ingresses that have a problem or are not served; sorted
 /// by host and path.
 pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTraffic>) -> Vec<RouteStatus> {
-    let (mut certificates, mut secrets, mut all) = (BTreeMap::new(), Secrets::new(state), Vec::new());
+    let mut certificates = BTreeMap::new();
+    let mut secrets = Secrets::new(state);
+    let mut all = Vec::new();
     for (route, service) in state.routes().filter(|_| state.has_routes()) {
         let running = state.services().reference(service.id).map_or(0, |reference| state.count(reference).running);
         let status = || certificate(state, &route.host, &mut secrets);
@@ -41,11 +43,12 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
             way_in: super::way_in::describe(state, &route.host),
         });
     }
-    let served = BTreeSet::from_iter(all.iter().map(|status| status.route.clone()));
+    let served: BTreeSet<_> = all.iter().map(|status| status.route.clone()).collect();
     for document in state.ingress_routes() {
         let rules = document.read().map(|routes: IngressRoutes| routes.rules).unwrap_or_default();
         for IngressRule { address, problem } in rules {
-            let (route, ingress) = (address.to_string(), format!("{}/{}", document.namespace(), document.name()));
+            let route = address.to_string();
+            let ingress = format!("{}/{}", document.namespace(), document.name());
             if !(problem.is_empty() && served.contains(&route)) {
                 all.push(RouteStatus { route, ingress, problem, ..RouteStatus::default() });
             }

@@ -20,7 +20,9 @@ const DAY: Duration = Duration::from_secs(86_400);
 impl World {
     fn add_site(&mut self, name: &str, route: &str) -> ServiceId {
         self.add_service(name, ServiceMode::Replicated { replicas: 1 }, |spec| {
-            spec.annotations.labels.extend((!route.is_empty()).then_some(("skep.route".into(), route.into())));
+            if !route.is_empty() {
+                spec.annotations.labels.push(("skep.route".into(), route.into()));
+            }
         })
     }
 
@@ -43,7 +45,8 @@ impl World {
     }
 
     fn fail(&mut self, error: &AuthorityError) -> Step {
-        let (settings, now) = (self.view().gateway().into_owned(), self.now);
+        let settings = self.view().gateway().into_owned();
+        let now = self.now;
         self.change_record(|record| renewal::failed(record, error, &settings, vec![[192, 0, 2, 1].into()], now))
     }
 
@@ -58,16 +61,18 @@ fn label(key: &str, value: &str) -> impl FnOnce(&mut ServiceSpec) {
 
 /// For the first 90 days of 1970, in which tests take place.
 fn certificate() -> (String, String) {
-    let (key, mut params) =
-        (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::new([HOST.into()]).unwrap());
-    (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new([HOST.into()]).unwrap();
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = rcgen::date_time_ymd(1970, 4, 1);
     (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
 }
 
 #[test]
 fn a_route_has_one_owner_unless_both_name_its_group() {
     let mut world = world();
-    let (first, second) = (world.add_site("first", "a.test/api"), world.add_site("second", "a.test"));
+    let first = world.add_site("first", "a.test/api");
+    let second = world.add_site("second", "a.test");
     let taken = world.try_change(second, label("skep.route", "A.test/api/")).unwrap_err();
     assert!(taken.contains("the route a.test/api belongs to service first"), "{taken}");
     world.try_change(second, label("skep.route.group", "api")).unwrap();
@@ -81,13 +86,16 @@ fn a_route_has_one_owner_unless_both_name_its_group() {
 fn the_gateway_and_a_published_port_exclude_each_other_in_either_order() {
     let publish = |port| {
         move |spec: &mut ServiceSpec| {
-            let (name, protocol, mode) = (String::new(), Protocol::Tcp, PublishMode::Host);
+            let name = String::new();
+            let protocol = Protocol::Tcp;
+            let mode = PublishMode::Host;
             spec.endpoint.as_mut().unwrap().ports =
                 vec![PortConfig { name, protocol, target: 80, published: Some(port), mode, address: None }];
         }
     };
     let mut world = world();
-    let (proxy, site) = (world.add_site("proxy", ""), world.add_site("site", ""));
+    let proxy = world.add_site("proxy", "");
+    let site = world.add_site("site", "");
     world.try_change(proxy, publish(443)).unwrap();
     let refusal = world.try_change(site, label("skep.route", HOST)).unwrap_err();
     assert!(refusal.contains("service proxy cannot both have port 443: remove that published port"), "{refusal}");
@@ -101,7 +109,8 @@ fn an_order_continues_from_its_record_and_its_certificate_outlives_the_route() {
     let mut world = world();
     let id = world.add_site("shop", HOST);
     assert_eq!(world.step(), Step::Order);
-    let (settings, now) = (world.view().gateway().into_owned(), world.now);
+    let settings = world.view().gateway().into_owned();
+    let now = world.now;
     let order = PendingOrder { settings: renewal::fingerprint(&settings), ..PendingOrder::default() };
     assert_eq!(world.change_record(|record| record.order = Some(order)), Step::Finish);
     assert_eq!(world.fail(&AuthorityError::Unreachable("reset".into())), Step::Finish, "it may have been issued");
@@ -121,7 +130,8 @@ fn an_order_continues_from_its_record_and_its_certificate_outlives_the_route() {
 fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
     let mut world = world();
     world.add_site("shop", HOST);
-    let (began, mut attempts) = (world.now, Vec::new());
+    let began = world.now;
+    let mut attempts = Vec::new();
     while world.now.since(began) < DAY {
         if world.step() == Step::Order {
             attempts.push(world.now);
@@ -142,7 +152,8 @@ fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
 
 #[test]
 fn a_certificate_needs_its_own_key() {
-    let ((chain, key), (_, other)) = (certificate(), certificate());
+    let (chain, key) = certificate();
+    let (_, other) = certificate();
     assert_eq!(pem::check_pair(&(key.clone() + &chain), &(chain.clone() + &key)), Ok(()));
     assert!(pem::check_pair(&chain, &other).unwrap_err().to_string().contains("does not belong"));
     assert!(pem::check_pair(&chain, &chain).unwrap_err().to_string().contains("no private key"));
@@ -154,7 +165,7 @@ fn only_chosen_nodes_get_routes_and_keys() {
     let runs = |world: &World| {
         let state = world.view();
         let running = state.nodes().values().filter(|node| orders::settings(&state, node).is_some());
-        Vec::from_iter(running.map(|node| node.description.hostname.clone()))
+        running.map(|node| node.description.hostname.clone()).into_iter().collect::<Vec<_>>()
     };
     assert!(runs(&world).is_empty(), "there is no route");
     world.add_site("shop", HOST);

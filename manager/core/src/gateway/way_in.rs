@@ -42,7 +42,8 @@ pub fn check(settings: &GatewaySettings, state: &State) -> Result<(), GatewayErr
 
 /// For [`skep_proto::model::gateway::RouteStatus::way_in`].
 pub fn describe(state: &State, host: &str) -> String {
-    let (settings, mut parts) = (state.gateway(), Vec::new());
+    let settings = state.gateway();
+    let mut parts = Vec::new();
     if settings.records.is_some() {
         parts.push(match read::<HostRecords>(state, &Kind::HostRecords.path("", host)) {
             _ if settings.records_zone(host).is_none() => "outside the zones".into(),
@@ -51,7 +52,7 @@ pub fn describe(state: &State, host: &str) -> String {
                 Some(Obstacle::Alias(target)) => format!("alias of {target}"),
                 Some(Obstacle::Provider { .. }) => "the provider fails".into(),
                 None if addresses.is_empty() => "no records yet".into(),
-                None => Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(","),
+                None => addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(","),
             },
             Err(unreadable) => unreadable.to_string(),
         });

@@ -11,7 +11,8 @@ use crate::store::{Group, Reference};
 pub(super) fn plan(input: &Input<'_>, env: &mut Env<'_>) -> Plan {
     let mut slots = Slot::all(input.state, input.reference);
     let mut plan = Plan::default();
-    let (mut occupied, mut replaced) = (Vec::new(), 0);
+    let mut occupied = Vec::new();
+    let mut replaced = 0;
     for (node, record) in input.state.nodes().iter() {
         let slot = slots.remove(&node.handle()).unwrap_or_default();
         input.start_ready(&slot, env, &mut plan);

@@ -148,7 +148,8 @@ fn replicated(input: &Input<'_>, max_concurrent: u64, completions: u64, env: &mu
     for slot in slots.split_off(&wanted.saturating_add(1)).into_values() {
         plan.groups.extend(slot.tasks().filter_map(|(handle, row)| remove(handle, row)).map(Group::of));
     }
-    let (mut active, mut empty) = (0, Vec::new());
+    let mut active = 0;
+    let mut empty = Vec::new();
     for number in 1..=wanted {
         let slot = slots.remove(&number).unwrap_or_default();
         input.start_ready(&slot, env, &mut plan);

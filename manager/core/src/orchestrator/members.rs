@@ -107,5 +107,5 @@ fn was_replaced(input: &Input<'_>, row: &TaskRow) -> bool {
 
 fn orphan(handle: u32, row: &TaskRow, now: Timestamp) -> Group {
     let end = Change::Status { task: row.reference(handle), state: TaskState::Orphaned, at_ms: now.0, exit: None };
-    Vec::from_iter(desire(handle, row, TaskState::Shutdown).into_iter().chain([end])).into()
+    desire(handle, row, TaskState::Shutdown).into_iter().chain([end]).collect::<Vec<_>>().into()
 }

@@ -105,7 +105,7 @@ impl Planner for Orchestrator {
         let message = format!("update paused: the orchestrator failed, which is a defect of skep: {defect}");
         let is_new = |service: &&Arc<Service>| service.update_status.as_ref().is_none_or(|old| old.message != message);
         let service = state.services().at(key).filter(is_new);
-        Vec::from_iter(service.map(|s| update::set_status(s, UpdateState::Paused, &message, state.now(), None)))
+        service.map(|s| update::set_status(s, UpdateState::Paused, &message, state.now(), None)).into_iter().collect()
     }
 }
 

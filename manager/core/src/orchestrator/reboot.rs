@@ -112,7 +112,8 @@ fn takes_part(service: &Service) -> bool {
 fn restart(input: &Input<'_>, slot: &Slot<'_>, reboot: &Reboot, has_moved: bool, env: &mut Env<'_>) -> Option<Group> {
     let Input { state, service, .. } = *input;
     let (handle, row) = slot.newest().filter(|(_, row)| row.is_wanted())?;
-    let (is_earlier, is_displaced) = (row.created_index <= reboot.index, must_move(state, row).is_some());
+    let is_earlier = row.created_index <= reboot.index;
+    let is_displaced = must_move(state, row).is_some();
     let start = if row.is_live() {
         // A slot that is being updated has several live tasks, and finishes its update first.
         let is_due = is_earlier
@@ -144,7 +145,7 @@ fn restart(input: &Input<'_>, slot: &Slot<'_>, reboot: &Reboot, has_moved: bool,
 fn repeat_steps(input: &Input<'_>, reboot: &Reboot) -> Option<Change> {
     let Input { state, service, .. } = *input;
     let is_step = |row: &&TaskRow| row.is_step() && pre_deploy::without_step(row.spec_version) == service.spec_version;
-    let steps = Vec::from_iter(rows(state, service).filter(is_step));
+    let steps: Vec<_> = rows(state, service).filter(is_step).into_iter().collect();
     let is_due = service.clearance?.pre_deploy.is_none_or(|run| !run.has_failed && run != PreDeployRun::default())
         && steps.iter().all(|row| row.created_index <= reboot.index)
         && steps.iter().any(|row| {

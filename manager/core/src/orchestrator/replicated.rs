@@ -23,9 +23,11 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
     let mut kept = budget::kept(input.state, input.reference);
     kept.extend(in_place::kept(input));
-    let (mut holds, mut held) = (Holds::new(input, &kept), BTreeMap::new());
+    let mut holds = Holds::new(input, &kept);
+    let mut held = BTreeMap::new();
     let members = Order::of(&input.service.spec).members;
-    let (surges, mut vacated) = (paced::surges(input), BTreeMap::new());
+    let surges = paced::surges(input);
+    let mut vacated = BTreeMap::new();
     // A member never runs twice.
     let mut still_running = BTreeSet::new();
     for (number, slot) in Slot::all(input.state, input.reference) {
@@ -71,8 +73,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     };
     for number in missing {
         let start = if still_running.contains(&number) { Start::AfterOthers } else { Start::Now };
-        let (slot, creation) =
-            (vacated.remove(&number).unwrap_or_default(), Creation::in_slot(number, start, Vec::new()));
+        let slot = vacated.remove(&number).unwrap_or_default();
+        let creation = Creation::in_slot(number, start, Vec::new());
         plan.groups.push(Group::of(input.create_serving(&slot, creation, env)));
     }
 
@@ -188,7 +190,8 @@ fn removal_order_with_data(
     judged: &BTreeMap<u32, (Verdict, Slot<'_>)>,
     count: usize,
 ) -> Option<Vec<u32>> {
-    let (state, service) = (input.state, input.service);
+    let state = input.state;
+    let service = input.service;
     if count == 0 || !mounts::needs_any(service) {
         return None;
     }
@@ -196,9 +199,9 @@ fn removal_order_with_data(
         let user = VolumeUser { service: service.spec.annotations.name.clone(), slot };
         let volumes = mounts::of_slot(&service.spec.task, service, slot);
         let records = volumes.iter().flat_map(|volume| state.volumes_named(&volume.name));
-        Vec::from_iter(records.filter(|record| record.users.contains(&user)).map(|record| record.id))
+        records.filter(|record| record.users.contains(&user)).map(|record| record.id).into_iter().collect::<Vec<_>>()
     };
-    let mut slots = Vec::from_iter(judged.keys().map(|number| (copies(*number), *number)));
+    let mut slots: Vec<_> = judged.keys().map(|number| (copies(*number), *number)).into_iter().collect();
     let differ = slots.iter().any(|(copies, _)| *copies != slots[0].0);
     slots.sort_by_key(|(copies, number)| (!copies.is_empty(), Reverse(*number)));
     differ.then(|| slots.into_iter().take(count).map(|(_, number)| number).collect())

@@ -140,14 +140,17 @@ mod tests {
 
     /// The pauses of a task that ends in `state` as soon as it starts.
     fn pauses(policy: &RestartPolicy, state: TaskState, count: usize) -> Vec<u64> {
-        let (mut ended, mut earlier, mut pauses) = (NOW, Vec::new(), Vec::new());
+        let mut ended = NOW;
+        let mut earlier = Vec::new();
+        let mut pauses = Vec::new();
         let mut now = NOW;
         while pauses.len() < count {
             match decide(policy, state, ended, &earlier, now) {
                 Decision::Wait { until } => now = until,
                 Decision::Replace { at, restarts } => {
                     pauses.push(at.since(ended).as_secs());
-                    (earlier, now) = (restarts, at.max(now));
+                    earlier = restarts;
+                    now = at.max(now);
                     ended = now;
                 }
                 Decision::Leave => panic!("it is always tried again"),

@@ -39,7 +39,8 @@ pub(super) fn stalled_at(input: &Input<'_>) -> Option<u64> {
 
 /// Returns the spec version for a slot whose task has terminated, must move, or is missing.
 pub(super) fn of_replacement(input: &Input<'_>, slot: &Slot<'_>, number: u32) -> u64 {
-    let (order, current) = (Order::of(&input.service.spec), input.service.spec_version);
+    let order = Order::of(&input.service.spec);
+    let current = input.service.spec_version;
     let wanted = slot.tasks().filter(|(_, row)| row.is_wanted());
     match wanted.max_by_key(|(_, row)| (row.is_running(), row.created_index)) {
         _ if !keeps_specs(input) => current,
@@ -68,14 +69,16 @@ pub(super) fn of_standby(input: &Input<'_>, row: &TaskRow) -> u64 {
 /// created in the same group, because the orchestrator could not distinguish this stop from a step of the rollout.
 pub fn stop_task(state: &State, id: TaskId, env: &mut Env<'_>) -> Option<Group> {
     let task = state.reference(id)?;
-    let (handle, row) = (task.handle(), state.row(task)?);
+    let handle = task.handle();
+    let row = state.row(task)?;
     let stop = desire(handle, row, if row.state.is_terminal() { TaskState::Remove } else { TaskState::Shutdown })?;
-    Some(Vec::from_iter([stop].into_iter().chain(successor(state, handle, row, env))).into())
+    Some([stop].into_iter().chain(successor(state, handle, row, env)).collect::<Vec<_>>().into())
 }
 
 fn successor(state: &State, handle: u32, row: &TaskRow, env: &mut Env<'_>) -> Option<Change> {
     let service = state.services().lookup(row.service?)?;
-    let (input, order) = (Input::new(state, row.service?, service), Order::of(&service.spec));
+    let input = Input::new(state, row.service?, service);
+    let order = Order::of(&service.spec);
     let is_outdated = row.spec_version != service.spec_version;
     let surges = paced::surges(&input);
     // Users delete the broken pod of a StatefulSet or DaemonSet to give it a corrected template.

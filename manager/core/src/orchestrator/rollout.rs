@@ -13,7 +13,8 @@ use super::{MustMove, in_place, must_move, slot, update_failure};
 use crate::store::{State, TaskRow};
 
 pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
-    let (mut rollout, mut slots) = (Rollout::default(), BTreeMap::<u32, Vec<_>>::new());
+    let mut rollout = Rollout::default();
+    let mut slots = BTreeMap::<u32, Vec<_>>::new();
     let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
     for (handle, row) in rows.filter(|(_, row)| row.desired != TaskState::Remove) {
         if restarts(state, handle) + state.in_place(handle).map_or(0, |status| status.ends()) < FAILURES {
@@ -59,7 +60,8 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
 
 fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u32, &TaskRow)], now: Timestamp) {
     let policy = service.spec.task.restart.clone().unwrap_or_default();
-    let (all, is_job) = (|| rows.iter().map(|(_, row)| *row), service.spec.mode.is_job());
+    let all = || rows.iter().map(|(_, row)| *row);
+    let is_job = service.spec.mode.is_job();
     let is_complete = |row: &TaskRow| row.state == TaskState::Complete;
     rollout.restarts_after_success |= !is_job && policy.condition == RestartCondition::Any && all().any(is_complete);
     let must_complete = is_job || dependency::is_migration(state, service);

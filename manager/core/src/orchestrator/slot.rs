@@ -149,7 +149,8 @@ impl<'a> Slot<'a> {
     /// Starts the prepared tasks whose start time has come, or whose slot's other tasks have stopped. Also returns when
     /// the next task is due.
     pub fn start_ready(&self, state: &State, now: Timestamp) -> (Vec<Change>, Option<Timestamp>) {
-        let (mut starts, mut next) = (Vec::new(), None);
+        let mut starts = Vec::new();
+        let mut next = None;
         for (handle, row) in self.tasks().filter(|(_, row)| row.desired == TaskState::Ready && row.is_live()) {
             let start_ms = state.extra(handle).map_or(0, |e| e.start_ms);
             let is_member = holder::is_member(state, row);

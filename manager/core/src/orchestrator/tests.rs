@@ -291,7 +291,8 @@ fn a_changed_node_concerns_services_with_tasks_there_and_those_that_follow_nodes
     let mut state = State::clone(&world.view());
     let first = state.nodes().values().find(|node| node.description.hostname == "n1").unwrap().id;
     world.update_node(first, |node| node.state = NodeState::Down);
-    let ((index, entry), mut touched) = (world.log.last().unwrap(), Touched::default());
+    let (index, entry) = world.log.last().unwrap();
+    let mut touched = Touched::default();
     state.apply(*index, &crate::store::Entry::decode(entry).unwrap(), &mut touched);
     let keys = Orchestrator::default().touched(&touched, &state).into_iter();
     let names: BTreeSet<String> =

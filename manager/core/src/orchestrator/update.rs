@@ -160,7 +160,7 @@ fn out_of_turn(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize) -
     let state = service.update_status.as_ref().map(|status| status.state);
     let config = config_of(service, state == Some(UpdateState::RollbackStarted));
     let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
-    let mut waiting = Vec::from_iter(slots.iter().filter_map(|slot| Some((slot, slot.waiting_successor(input)?))));
+    let mut waiting: Vec<_> = slots.iter().filter_map(|slot| Some((slot, slot.waiting_successor(input)?))).collect();
     waiting.sort_by_key(|(slot, next)| (next.state, Reverse(slot.number)));
     // An image pull is not aborted. Its task is judged once it is prepared.
     waiting.retain(|(_, next)| !matches!(next.state, TaskState::Accepted | TaskState::Preparing));

@@ -20,7 +20,8 @@ pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &
     let Input { state, service, .. } = *input;
     let is_excused = |at| config.is_of_apply() && warm_up::excuses_crash(state, service, at);
     if matches!(row.state, TaskState::Failed | TaskState::Rejected) {
-        let (ended, started) = (Timestamp(row.status_ms), state.extra(handle).map_or(0, |extra| extra.started_ms));
+        let ended = Timestamp(row.status_ms);
+        let started = state.extra(handle).map_or(0, |extra| extra.started_ms);
         let is_early = started == 0 || ended.since(Timestamp(started)) <= config.monitor;
         let is_replaced = row.state == TaskState::Failed
             && !service.spec.task.restarts_in_place

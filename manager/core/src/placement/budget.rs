@@ -49,7 +49,9 @@ pub fn kept(state: &State, reference: ServiceRef) -> Kept {
         let mut own: Vec<_> = accounts.iter_mut().filter(|account| account.budget.pods.matches(&pod.labels)).collect();
         match own.iter().find(|account| !account.allows(pod)) {
             Some(short) => {
-                let (budget, desired, healthy) = (short.budget.name.clone(), short.desired, short.left);
+                let budget = short.budget.name.clone();
+                let desired = short.desired;
+                let healthy = short.left;
                 kept.insert(pod.row.id, Reason::DisruptionBudget { budget, desired, healthy });
             }
             None => own.iter_mut().for_each(|account| account.left -= u64::from(pod.is_healthy)),
@@ -122,7 +124,8 @@ impl Pod<'_> {
     /// Returns the pod's position in the queue. Returns `None` unless a drain would stop the pod before its replacement
     /// runs.
     fn turn(&self, state: &State) -> Option<Turn> {
-        let (row, spec) = (self.row, &self.service.spec);
+        let row = self.row;
+        let spec = &self.service.spec;
         let node = ready_node(state, row).filter(|node| node.spec.availability == Availability::Drain)?;
         if !row.is_running()
             || !matches!(spec.mode, ServiceMode::Replicated { .. })

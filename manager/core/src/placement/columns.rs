@@ -36,7 +36,8 @@ impl Bits {
     }
 
     pub(crate) fn set(&mut self, handle: u32, is: bool) {
-        let (word, bit) = (handle as usize / 64, 1u64 << (handle % 64));
+        let word = handle as usize / 64;
+        let bit = 1u64 << (handle % 64);
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
         }
@@ -209,7 +210,8 @@ impl Cache {
         self.memory.resize(handles, 0);
         let earlier = std::mem::replace(&mut self.seen, state.nodes().clone());
         for handle in state.nodes().changed_since(&earlier).filter(|handle| (*handle as usize) < handles) {
-            let (at, node) = (handle as usize, state.nodes().at(handle).map(|node| &**node));
+            let at = handle as usize;
+            let node = state.nodes().at(handle).map(|node| &**node);
             self.known[at] = node.and_then(|node| state.nodes().reference(node.id));
             self.present.set(handle, node.is_some());
             let is_ready = |n: &Node| {
@@ -310,7 +312,8 @@ pub(crate) struct Columns {
 
 impl Columns {
     pub(crate) fn of(state: &State, cache: &Cache) -> Self {
-        let (mut nano_cpus, mut memory) = (cache.nano_cpus.clone(), cache.memory.clone());
+        let mut nano_cpus = cache.nano_cpus.clone();
+        let mut memory = cache.memory.clone();
         let mut tasks = vec![0; cache.known.len()];
         for (handle, load) in state.loads() {
             let at = handle as usize;

@@ -63,7 +63,7 @@ fn is_member(service: &Service) -> bool {
 
 impl<'a> Distance<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
-        let namespaces = Vec::from_iter(pods::namespaces(state));
+        let namespaces: Vec<_> = pods::namespaces(state).into_iter().collect();
         let mut workloads = BTreeMap::new();
         for (outer, namespace) in namespaces.iter().enumerate() {
             for (inner, workload) in namespace.workloads.iter().enumerate() {
@@ -85,7 +85,8 @@ impl<'a> Distance<'a> {
     }
 
     pub(crate) fn avoided_by(&self, pod: Pod) -> Avoided {
-        let (state, mut avoided) = (self.state, Avoided::default());
+        let state = self.state;
+        let mut avoided = Avoided::default();
         let Some(own) = state.services().lookup(pod.service) else { return avoided };
         let volumes = |service: &Service, slot| mounts::of_slot(&service.spec.task, service, slot);
         let own_volumes = volumes(own, pod.slot);
@@ -139,7 +140,8 @@ impl<'a> Distance<'a> {
     /// even between two of its tasks.
     fn places(&self, reference: ServiceRef, service: &Service) -> BTreeSet<(Pod, NodeId)> {
         let state = self.state;
-        let mut places = BTreeSet::from_iter(self.expected.iter().copied().filter(|(pod, _)| pod.service == reference));
+        let mut places: BTreeSet<_> =
+            self.expected.iter().copied().filter(|(pod, _)| pod.service == reference).collect();
         let members = match service.spec.mode {
             ServiceMode::Replicated { replicas } if is_member(service) => replicas,
             _ => 0,
@@ -188,16 +190,18 @@ pub fn crowded(state: &State) -> Vec<CrowdedMember> {
         }
     }
     // The newest task arrived last on its node, so it is the one that should leave.
-    let mut rows = Vec::from_iter(on_nodes.into_values().filter(|rows| rows.len() > 1).flatten());
+    let mut rows: Vec<_> = on_nodes.into_values().filter(|rows| rows.len() > 1).flatten().collect();
     if rows.is_empty() {
         return Vec::new();
     }
     rows.sort_by_key(|row| std::cmp::Reverse((row.created_index, row.slot)));
-    let (distance, mut targets) = (Distance::of(state), None);
+    let distance = Distance::of(state);
+    let mut targets = None;
     let mut named = BTreeSet::new();
     let crowded = |row: &TaskRow| {
         let pod = Pod { service: row.service.filter(|service| !named.contains(service))?, slot: row.slot };
-        let (service, node) = (state.services().lookup(pod.service)?, state.nodes().lookup(row.node?)?.id);
+        let service = state.services().lookup(pod.service)?;
+        let node = state.nodes().lookup(row.node?)?.id;
         let home = home(state, service, row.slot);
         // Its volume is being moved, or is not recorded yet.
         if home.as_ref().map_or(mounts::has_any(&service.spec.task), |(_, home)| *home != node) {
@@ -205,7 +209,8 @@ pub fn crowded(state: &State) -> Vec<CrowdedMember> {
         }
         let siblings = distance.avoided_by(pod).siblings;
         let beside = *siblings.get(&node)?;
-        let free = Vec::from_iter(state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)));
+        let free: Vec<_> =
+            state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)).into_iter().collect();
         let free = targets.get_or_insert_with(|| Targets::new(state, state.now())).best(&free, &[pod.service]).ok()?;
         named.extend([pod.service, beside.service]);
         Some(CrowdedMember {

@@ -86,7 +86,7 @@ pub fn held(state: &State, id: ServiceId) -> Vec<HeldMember> {
         let holder = holders.others(next).find(|other| is_lost(state, other) && !has_data(state, other))?;
         Some(HeldMember { slot: next.slot, node: state.nodes().lookup(holder.node?)?.id })
     });
-    let mut held = Vec::from_iter(held);
+    let mut held: Vec<_> = held.into_iter().collect();
     held.sort_by_key(|member| member.slot);
     held.dedup();
     held

@@ -82,7 +82,8 @@ pub fn explain(
 }
 
 fn moving(state: &State, record: &ClusterVolume) -> Reason {
-    let (volume, owner) = (record.name().to_owned(), record.owner_name.clone());
+    let volume = record.name().to_owned();
+    let owner = record.owner_name.clone();
     if let Some(recovery) = &record.recovery {
         return Reason::VolumeRecovering { volume, is_failover: recovery.origin.is_none() };
     }
@@ -288,7 +289,8 @@ fn both(state: &State, first: Location, second: Location) -> Location {
             if !common.is_empty() {
                 return Required { volume, nodes: common };
             }
-            let (nodes, other_nodes) = (names(state, &nodes), names(state, &others));
+            let nodes = names(state, &nodes);
+            let other_nodes = names(state, &others);
             Nowhere(waiting(&volume, VolumeProblem::Split { nodes, other_volume: other.name, other_nodes }))
         }
         (required @ Required { .. }, _) | (_, required @ Required { .. }) => required,

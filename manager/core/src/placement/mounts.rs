@@ -130,7 +130,8 @@ pub fn conflicts(state: &State, service: &Service, spec: &TaskSpec, slot: u32, o
     if service.spec.annotations.labels.get(VOLUME_WRITERS_LABEL).is_some_and(|writers| writers == MANY) {
         return false;
     }
-    let (own, others) = (of_slot(spec, service, slot), of_task(state, other));
+    let own = of_slot(spec, service, slot);
+    let others = of_task(state, other);
     let node = other.node.and_then(|node| state.nodes().lookup(node));
     // A volume that was created beforehand may be shared storage, which its node does not report. One that its node has
     // just created, or has yet to create, is not reported either.

@@ -28,7 +28,10 @@ pub(crate) struct ServiceTasks {
 
 impl ServiceTasks {
     pub(crate) fn count(&mut self, state: &State, service: ServiceRef, version: u64, now: Timestamp) {
-        self.used.drain(..).for_each(|handle| (self.tasks[handle as usize], self.failures[handle as usize]) = (0, 0));
+        self.used.drain(..).for_each(|handle| {
+            self.tasks[handle as usize] = 0;
+            self.failures[handle as usize] = 0;
+        });
         self.tasks.resize(state.nodes().handles(), 0);
         self.failures.resize(state.nodes().handles(), 0);
         // If the task to place waits for the other tasks of its slot to stop, these tasks no longer count.

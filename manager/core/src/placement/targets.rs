@@ -69,8 +69,10 @@ impl<'a> Targets<'a> {
         let state = self.state;
         let mut fitting = Bits::default();
         nodes.iter().filter_map(|node| state.nodes().reference(*node)).for_each(|n| fitting.set(n.handle(), true));
-        let (mut columns, mut own) = (self.columns.clone(), ServiceTasks::default());
-        let (mut best, mut counted) = (fitting.iter().next(), None);
+        let mut columns = self.columns.clone();
+        let mut own = ServiceTasks::default();
+        let mut best = fitting.iter().next();
+        let mut counted = None;
         for (service, version, spec) in specs(state, tasks) {
             if counted.replace(service) != Some(service) {
                 own.count(state, service, version, self.now);

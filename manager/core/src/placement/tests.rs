@@ -13,7 +13,10 @@ fn sources(path: PathBuf) -> Vec<PathBuf> {
     if path.is_dir() && !path.ends_with("tests") {
         return path.read_dir().unwrap().flat_map(|entry| sources(entry.unwrap().path())).collect();
     }
-    Vec::from_iter((path.extension().is_some_and(|end| end == "rs") && !path.ends_with("tests.rs")).then_some(path))
+    (path.extension().is_some_and(|end| end == "rs") && !path.ends_with("tests.rs"))
+        .then_some(path)
+        .into_iter()
+        .collect()
 }
 
 #[test]

@@ -30,7 +30,9 @@ pub fn labels(workload: &Workload, service: &Service, spec: &SharedSpec, slot: u
     // has the labels of its own template among its annotations.
     let earlier = spec.task.containers.first().filter(|_| spec.service.spec_version != service.spec_version);
     let mut labels = earlier.map_or(&workload.labels, |container| &container.labels).clone();
-    if let Some(ordinal) = slot.checked_sub(1).filter(|_| workload.has_members) {
+    if let Some(ordinal) = slot.checked_sub(1)
+        && workload.has_members
+    {
         labels.insert(POD_NAME_LABEL.to_owned(), format!("{}-{ordinal}", workload.hostname));
         labels.insert(POD_INDEX_LABEL.to_owned(), ordinal.to_string());
     }

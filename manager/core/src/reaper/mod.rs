@@ -47,7 +47,9 @@ impl Planner for Reaper {
         let is_cluster = self.removed.values().next().is_some()
             || touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Network))
             || state.removable().next().is_some();
-        keys.extend(is_cluster.then_some(Key::Cluster));
+        if is_cluster {
+            keys.push(Key::Cluster);
+        }
         keys
     }
 

@@ -29,7 +29,8 @@ pub enum Verdict {
 
 /// Judges a release. `since` is the time at which its specs came into force.
 pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp) -> Verdict {
-    let (mut members, began) = (Vec::new(), one.document.meta.created_at);
+    let mut members = Vec::new();
+    let began = one.document.meta.created_at;
     for name in one.release.services.keys() {
         let Some(member) = Member::of(state, name, now) else {
             return Verdict::Failed(Box::new(Failure::new(Cause::Removed, name, String::new())));
@@ -38,7 +39,9 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     }
     // The failure of a one-off is reported only after the other services are judged, so that it does not cut their
     // verdict short.
-    let (mut of_one_off, mut of_waiting, mut others) = (None, None, Vec::new());
+    let mut of_one_off = None;
+    let mut of_waiting = None;
+    let mut others = Vec::new();
     for (member, part) in members.iter().zip(one.release.services.values()) {
         let Some(cause) = cause(state, member, *part, (since, now)) else {
             others.push(member);

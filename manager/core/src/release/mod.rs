@@ -31,7 +31,7 @@ const LARGE: usize = 100;
 /// Returns the leader's next steps for the open releases of a stack, and the time at which to plan again.
 pub fn plan(state: &View, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
     let all = StoredRelease::all(state, stack);
-    let mut open = Vec::from_iter(all.iter().filter(|one| one.release.state.is_open()));
+    let mut open: Vec<_> = all.iter().filter(|one| one.release.state.is_open()).collect();
     // No verdict is given on a stack that is half written.
     if open.iter().any(|one| one.is_changing()) {
         open.retain(|one| one.is_changing());
@@ -52,7 +52,8 @@ fn advance(
     read: ReadReplaced,
     now: Timestamp,
 ) -> Vec<Action> {
-    let (release, meta) = (&one.release, one.document.meta);
+    let release = &one.release;
+    let meta = one.document.meta;
     let replaced = || read(one);
     let mut others = all.iter().map(|other| &other.release);
     let successor = others.find_map(|other| Some((other.revision, *other.supersedes.get(&release.number)?)));

@@ -112,10 +112,10 @@ fn trouble(state: &View, member: &Member) -> Option<String> {
     } else if task.is_stopped() {
         Some("its container was stopped".to_owned())
     } else if task.desired == TaskState::Ready {
-        let awaited = Vec::from_iter(service.spec.dependencies().iter().map(ToString::to_string));
+        let awaited: Vec<_> = service.spec.dependencies().iter().map(ToString::to_string).collect();
         (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", ")))
     } else if task.status.state == TaskState::Starting {
-        let ports = Vec::from_iter(AwaitedPorts::of(&service.spec, true)?.ports.iter().map(u16::to_string));
+        let ports: Vec<_> = AwaitedPorts::of(&service.spec, true)?.ports.iter().map(u16::to_string).collect();
         Some(format!("waits until it is healthy or listens on port {}", ports.join(", ")))
     } else {
         None

@@ -100,7 +100,7 @@ pub(super) fn advance(
                 return removals;
             }
             let waiting = replaced.iter().filter(|old| one.hands_back(old));
-            let waiting = Vec::from_iter(waiting.map(|old| old.name.clone()));
+            let waiting: Vec<_> = waiting.map(|old| old.name.clone()).into_iter().collect();
             let (steps, done) = restores(state, one, &replaced, undo);
             // A refused step or a container can delay the end of the undo for minutes. What a user does to the other objects
             // in that time must stay.
@@ -154,7 +154,8 @@ fn watch(state: &View, one: &StoredRelease, failure: &Failure, is_superseded: bo
 /// Returns the actual outcome of the undo. Returns `None` while a service that stays at the new version is still being
 /// updated, because the verdict must say which version that service runs.
 fn settled(state: &View, one: &StoredRelease, undo: &Undo, now: Timestamp) -> Option<Undo> {
-    let (mut settled, may_wait) = (undo.clone(), now < one.document.meta.updated_at.after(SETTLING_TIMEOUT));
+    let mut settled = undo.clone();
+    let may_wait = now < one.document.meta.updated_at.after(SETTLING_TIMEOUT);
     for member in undo.kept.iter().filter_map(|name| Member::of(state, name, now)) {
         let is_done = match member.update() {
             Some(UpdateState::Updating | UpdateState::RollbackStarted) => member.rollout.may_be_converting,
@@ -184,7 +185,9 @@ fn removals(state: &View, undo: &Undo) -> Vec<Action> {
 
 /// Returns the steps that put networks and services back, and the keys of those that need no step any longer.
 fn restores(state: &View, one: &StoredRelease, replaced: &[Replaced], undo: &Undo) -> (Vec<Action>, Vec<String>) {
-    let (networks, mut steps, mut done) = (state.networks(), Vec::new(), Vec::new());
+    let networks = state.networks();
+    let mut steps = Vec::new();
+    let mut done = Vec::new();
     for old in replaced.iter().filter(|old| !undo.done.contains(&old.key())) {
         let step = match &old.earlier {
             Earlier::Network(spec) => {

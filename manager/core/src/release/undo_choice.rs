@@ -27,10 +27,10 @@ use crate::view::View;
 
 pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &[Replaced], culprit: &str, now: Timestamp) -> Undo {
     let mut undo = Undo::default();
-    let earlier = BTreeMap::from_iter(replaced.iter().filter_map(|one| Some((&one.name, one.service()?))));
+    let earlier: BTreeMap<_, _> = replaced.iter().filter_map(|one| Some((&one.name, one.service()?))).collect();
     let was_running = replaced.iter().filter(|one| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
-    let was_running = BTreeSet::from_iter(was_running.map(|one| &one.name));
-    let containers = Vec::from_iter(replaced.iter().filter_map(|one| one.container()));
+    let was_running: BTreeSet<_> = was_running.map(|one| &one.name).into_iter().collect();
+    let containers: Vec<_> = replaced.iter().filter_map(|one| one.container()).collect();
     let mut services = state.services();
     services.retain(|service| service.spec.annotations.is_of(one.stack()));
     let mut specs = services.iter().map(|service| &service.spec).chain(earlier.values().copied());
@@ -139,9 +139,10 @@ fn is_running_one_off(member: &Member) -> bool {
 
 /// See [`Undo::closed`].
 pub(super) fn closed_routes(state: &View, replaced: &[Replaced], undo: &Undo) -> BTreeSet<String> {
-    let removed = Vec::from_iter(undo.removed.iter().filter_map(|name| state.service_named(name)));
+    let removed: Vec<_> = undo.removed.iter().filter_map(|name| state.service_named(name)).collect();
     let routes = removed.iter().flat_map(|service| service.spec.routes());
-    let mut closed = BTreeSet::from_iter(routes.filter(|route| route.has_guard()).map(route::Route::address));
+    let mut closed: BTreeSet<_> =
+        routes.filter(|route| route.has_guard()).map(route::Route::address).into_iter().collect();
     let restored = replaced.iter().filter(|old| undo.restored.contains(&old.name));
     for served in restored.filter_map(|old| old.service()).flat_map(ServiceSpec::routes) {
         closed.remove(&served.address());
@@ -160,9 +161,13 @@ fn keep_together(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &Ser
     }
     loop {
         let stays = |name: &&&String| !undo.restored.contains(**name) && !undo.removed.contains(**name);
-        let staying = Vec::from_iter(
-            earlier.keys().filter(stays).copied().chain(&undo.kept).filter_map(|name| state.service_named(name)),
-        );
+        let staying: Vec<_> = earlier
+            .keys()
+            .filter(stays)
+            .copied()
+            .chain(&undo.kept)
+            .filter_map(|name| state.service_named(name))
+            .collect();
         let is_gone = |name: &String| {
             earlier.contains_key(name) && !undo.restored.contains(name) && state.service_named(name).is_none()
         };
@@ -177,7 +182,7 @@ fn keep_together(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &Ser
             staying.iter().any(|other| is_in_the_way(&other.spec))
                 || (*name != culprit && old.dependencies().iter().any(|one| is_gone(&one.service)))
         };
-        let blocked = Vec::from_iter(undo.restored.iter().filter(cannot_return).cloned());
+        let blocked: Vec<_> = undo.restored.iter().filter(cannot_return).cloned().collect();
         if blocked.is_empty() {
             return;
         }
@@ -201,6 +206,6 @@ fn is_same_program(container: &FoundContainer, stack: &str, spec: &ServiceSpec) 
 
 /// Whether the two services have a published port or a route in common.
 fn share_entrance(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let routes = |spec: &ServiceSpec| BTreeSet::from_iter(spec.routes().iter().map(route::Route::address));
+    let routes = |spec: &ServiceSpec| spec.routes().iter().map(route::Route::address).collect::<BTreeSet<_>>();
     one.ports().any(|port| other.ports().any(|own| own.overlaps(port))) || !routes(one).is_disjoint(&routes(other))
 }

@@ -255,7 +255,9 @@ impl Round<'_> {
         avoided: Option<&Avoided>,
         refused: &mut Refused,
     ) -> usize {
-        let (state, columns, own) = (self.state, &mut self.columns, &mut self.own);
+        let state = self.state;
+        let columns = &mut self.columns;
+        let own = &mut self.own;
         let (allowed, full): (Vec<u32>, Vec<u32>) = fitting.iter().partition(|handle| own.allows(*handle, spec));
         refused.add(Filter::MaxReplicas, full.len());
         let needs_api = spec.service.spec.mounts().any(skep_proto::model::container::Mount::is_docker_socket);

@@ -221,7 +221,7 @@ fn an_explanation_is_deleted_with_the_last_waiting_task() {
 fn add_waiting(world: &mut World, services: usize, replicas: u64) -> skep_proto::model::ServiceId {
     let first = world.view().services().len();
     let add = |n| world.add_service(&format!("s{n}"), ServiceMode::Replicated { replicas }, |_| {});
-    let last = Vec::from_iter((first..first + services).map(add)).pop().unwrap();
+    let last = (first..first + services).map(add).collect::<Vec<_>>().pop().unwrap();
     loop {
         let mut groups = world.plans().groups;
         groups.retain(|group| !matches!(group.changes[..], [Change::Assign { .. }]));
@@ -250,7 +250,8 @@ fn schedule(world: &mut World, scheduler: &mut Scheduler, time: Duration) -> usi
 
 #[test]
 fn tasks_are_assigned_as_fast_as_nodes_accept_them() {
-    let (mut world, mut scheduler) = (World::new().nodes(3), Scheduler::default());
+    let mut world = World::new().nodes(3);
+    let mut scheduler = Scheduler::default();
     add_waiting(&mut world, 160, 32);
     let mut step = |accept: bool, time| {
         if accept {
@@ -267,7 +268,8 @@ fn tasks_are_assigned_as_fast_as_nodes_accept_them() {
 
 #[test]
 fn a_node_that_accepts_nothing_holds_up_only_its_own_tasks() {
-    let (mut world, mut scheduler) = (World::new().nodes(2), Scheduler::default());
+    let mut world = World::new().nodes(2);
+    let mut scheduler = Scheduler::default();
     let mut add = |world: &mut World, node: &str, replicas| {
         let constrain =
             |spec: &mut ServiceSpec| spec.task.placement.constraints = vec![format!("node.hostname=={node}")];
@@ -281,7 +283,8 @@ fn a_node_that_accepts_nothing_holds_up_only_its_own_tasks() {
 #[test]
 fn a_new_task_does_not_wait_for_a_whole_burst() {
     for (services, replicas) in [(1, 2000), (100, 20)] {
-        let (mut world, mut scheduler) = (World::new().nodes(3), Scheduler::default());
+        let mut world = World::new().nodes(3);
+        let mut scheduler = Scheduler::default();
         add_waiting(&mut world, services, replicas);
         let newest = add_waiting(&mut world, 1, 1);
         assert!(schedule(&mut world, &mut scheduler, Duration::ZERO) < 1000);

@@ -47,7 +47,9 @@ impl Window {
             accepted += usize::from(reached > Some(TaskState::Assigned));
             reached == Some(TaskState::Assigned)
         });
-        self.accepted.extend((accepted > 0).then_some((accepted, now)));
+        if accepted > 0 {
+            self.accepted.push((accepted, now));
+        }
         self.accepted.retain(|(_, at)| now.since(*at) < TARGET_DELAY);
         let size = MIN_SIZE.max(self.accepted.iter().map(|(count, _)| count).sum());
         let mut by_node: BTreeMap<NodeRef, usize> = BTreeMap::new();

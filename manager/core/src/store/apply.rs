@@ -82,7 +82,8 @@ impl State {
             // a rollback.
             [one] => self.change(context, one, &mut created),
             many => {
-                let (before, mark) = (self.clone(), context.touched.mark());
+                let before = self.clone();
+                let mark = context.touched.mark();
                 let result = many.iter().try_for_each(|change| self.change(context, change, &mut created));
                 if result.is_err() {
                     *self = before;
@@ -254,7 +255,8 @@ impl State {
             return Ok(());
         }
         row.desired = to;
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         let extra = match self.extras.get(&task.handle()) {
             Some(extra) if extra.start_ms > 0 => Extra::Set(TaskExtra { start_ms: 0, ..(**extra).clone() }),
             _ => Extra::Keep,
@@ -293,8 +295,10 @@ impl State {
             return Err(Refusal::TaskChanged { current: row.version });
         }
         let mut extra = self.extra_of(task.handle());
-        (extra.error, extra.codes.reason) = (explanation.text, explanation.code);
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        extra.error = explanation.text;
+        extra.codes.reason = explanation.code;
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
         Ok(())
     }
@@ -404,10 +408,12 @@ impl State {
         for handle in handles {
             let Some(mut row) = self.row_at(handle).copied() else { continue };
             if !row.is_dead() {
-                (row.state, row.status_ms) = (TaskState::Orphaned, context.at.0);
+                row.state = TaskState::Orphaned;
+                row.status_ms = context.at.0;
             }
             row.node = None;
-            (row.version, row.updated_ms) = (context.index, context.at.0);
+            row.version = context.index;
+            row.updated_ms = context.at.0;
             self.write(context, handle, Some(row), Extra::Keep);
         }
     }

@@ -83,7 +83,8 @@ impl State {
         }
         self.digest ^= digest::of(Domain::Attached, handle, &*old) ^ digest::of(Domain::Attached, handle, &new);
         self.attached.insert(handle, Arc::new(new));
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         self.write(context, handle, Some(row), Extra::Keep);
     }
 }

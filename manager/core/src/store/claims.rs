@@ -80,7 +80,8 @@ impl Runs {
     fn insert(&mut self, mut first: u128, mut last: u128) {
         while let Some((start, end)) = self.last_within(first.saturating_sub(1), last.saturating_add(1)) {
             self.0.remove(&start);
-            (first, last) = (first.min(start), last.max(end));
+            first = first.min(start);
+            last = last.max(end);
         }
         self.0.insert(first, last);
     }
@@ -88,8 +89,12 @@ impl Runs {
     fn remove(&mut self, first: u128, last: u128) {
         while let Some((start, end)) = self.last_within(first, last) {
             self.0.remove(&start);
-            self.0.extend((start < first).then(|| (start, first - 1)));
-            self.0.extend((last < end).then(|| (last + 1, end)));
+            if start < first {
+                self.0.push((start, first - 1));
+            }
+            if last < end {
+                self.0.push((last + 1, end));
+            }
         }
     }
 }
@@ -103,22 +108,23 @@ mod tests {
     use super::*;
 
     proptest! {
-        #[test]
-        fn runs_are_a_set_of_numbers(steps in prop::collection::vec((any::<bool>(), 0u128..40, 0u128..6), 1..40)) {
-            let (mut runs, mut set) = (Runs::default(), BTreeSet::new());
-            for (is_added, first, more) in steps {
-                if is_added {
-                    runs.insert(first, first + more);
-                    set.extend(first..=first + more);
-                } else {
-                    runs.remove(first, first + more);
-                    set.retain(|number| !(first..=first + more).contains(number));
-                }
-                for number in 0..50 {
-                    let end = (number..).take_while(|next| set.contains(next)).last();
-                    prop_assert_eq!(runs.end_within(number, number), end);
+            #[test]
+            fn runs_are_a_set_of_numbers(steps in prop::collection::vec((any::<bool>(), 0u128..40, 0u128..6), 1..40)) {
+                let mut runs = Runs::default();
+    let mut set = BTreeSet::new();
+                for (is_added, first, more) in steps {
+                    if is_added {
+                        runs.insert(first, first + more);
+                        set.extend(first..=first + more);
+                    } else {
+                        runs.remove(first, first + more);
+                        set.retain(|number| !(first..=first + more).contains(number));
+                    }
+                    for number in 0..50 {
+                        let end = (number..).take_while(|next| set.contains(next)).last();
+                        prop_assert_eq!(runs.end_within(number, number), end);
+                    }
                 }
             }
         }
-    }
 }

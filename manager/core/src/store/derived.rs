@@ -138,13 +138,15 @@ impl Derived {
             };
             move_key(&mut self.due, old.and_then(due), new.and_then(due));
             let held = |p: Parts<'_>| further_addresses(p.row, p.extra);
-            let (before, after) = (old.map(held).unwrap_or_default(), new.map(held).unwrap_or_default());
+            let before = old.map(held).unwrap_or_default();
+            let after = new.map(held).unwrap_or_default();
             if before != after {
                 before.into_iter().for_each(|(network, address)| self.addresses.remove(network, address));
                 after.into_iter().for_each(|(network, address)| self.addresses.insert(network, address));
             }
         }
-        let (before, after) = (old.and_then(first_addresses), new.and_then(first_addresses));
+        let before = old.and_then(first_addresses);
+        let after = new.and_then(first_addresses);
         if before != after {
             let both = |(network, v4, v6): (NetworkRef, Ipv4Addr, Option<Ipv6Addr>)| {
                 [IpAddr::V4(v4)].into_iter().chain(v6.map(IpAddr::V6)).map(move |address| (network, address))
@@ -198,7 +200,8 @@ impl Derived {
         move_key(&mut self.removable, old.and_then(removable), new.and_then(removable));
 
         let place = |row: &TaskRow| row.node.filter(|_| row.occupies_node()).map(Reference::handle);
-        let (old_place, new_place) = (old.and_then(place), new.and_then(place));
+        let old_place = old.and_then(place);
+        let new_place = new.and_then(place);
         if old_place != new_place {
             old_place.into_iter().for_each(|node| self.leave(node, handle, spec));
             new_place.into_iter().for_each(|node| self.take(node, handle, spec));
@@ -210,7 +213,8 @@ impl Derived {
                 (s.handle(), [1, one(row.is_live()), one(row.is_running()), completed], row.version)
             })
         };
-        let (old_count, new_count) = (old.and_then(count), new.and_then(count));
+        let old_count = old.and_then(count);
+        let new_count = new.and_then(count);
         if old_count == new_count {
             return;
         }

@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn a_reader_gets_all_later_changes_or_none() {
         let mut log = DocumentLog::after(4);
-        let versions = |log: &DocumentLog, after| Some(Vec::from_iter(log.since(after)?.iter().map(|one| one.version)));
+        let versions =
+            |log: &DocumentLog, after| Some(log.since(after)?.iter().map(|one| one.version).collect::<Vec<_>>());
         log.push(removal(5, "secrets/a/b", MAX_BYTES / 2));
         log.push(removal(6, "tokens.skep//a", MAX_BYTES));
         log.push(removal(7, "secrets/a/b", MAX_BYTES / 2));

@@ -94,7 +94,8 @@ impl State {
             .filter(|(_, other)| other.created_index < row.created_index)
             .collect();
         earlier.sort_by_key(|(handle, row)| Reverse((row.created_index, *handle)));
-        let (mut count, mut later) = (0, handle);
+        let mut count = 0;
+        let mut later = handle;
         for (handle, other) in earlier {
             if !is_restart(later) || !has_ended_by_itself(other) || other.spec_version != row.spec_version {
                 break;

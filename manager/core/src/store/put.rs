@@ -242,7 +242,8 @@ impl State {
                 self.move_cursor(network, address);
             }
         }
-        let (id, version) = (service.id, service.spec_version);
+        let id = service.id;
+        let version = service.spec_version;
         let ports: Vec<_> = mesh_ports(&service).collect();
         let (reference, xor) = self.services.put(service, object_hash(Kind::Service));
         self.digest ^= xor;
@@ -267,9 +268,11 @@ impl State {
     fn success_of_run(&self, job: &Service) -> Option<Timestamp> {
         let ServiceMode::ReplicatedJob { total_completions, .. } = job.spec.mode else { return None };
         let rows = self.rows_of_service(self.services.reference(job.id)?).map(|(_, row)| row);
-        let ends = Vec::from_iter(
-            rows.filter(|row| row.spec_version == job.iteration() && row.has_completed()).map(|row| row.status_ms),
-        );
+        let ends: Vec<_> = rows
+            .filter(|row| row.spec_version == job.iteration() && row.has_completed())
+            .map(|row| row.status_ms)
+            .into_iter()
+            .collect();
         (ends.len() as u64 >= total_completions).then(|| ends.into_iter().max().map(Timestamp))?
     }
 
@@ -390,7 +393,8 @@ impl State {
                 return Err(Refusal::VniInUse { vni: network.vni.unwrap_or_default(), network: name() });
             }
             for (mine, theirs) in network.subnets.iter().flat_map(|a| other.subnets.iter().map(move |b| (a, b))) {
-                let (subnet, with) = (mine.subnet, theirs.subnet);
+                let subnet = mine.subnet;
+                let with = theirs.subnet;
                 if subnet.contains(&with.network()) || with.contains(&subnet.network()) {
                     return Err(Refusal::SubnetOverlap { subnet, with, network: name() });
                 }

@@ -29,7 +29,8 @@ impl State {
     }
 
     fn add_task(&mut self, task: &Task, created_index: u64) {
-        let (service, status) = (task.service.and_then(|id| self.services.reference(id)), &task.status);
+        let service = task.service.and_then(|id| self.services.reference(id));
+        let status = &task.status;
         if let Some((reference, present)) = service.zip(task.service.and_then(|id| self.services.get(id))) {
             let mut then = Service { spec_version: task.spec_version, ..Service::clone(present) };
             if task.spec_version != present.spec_version {

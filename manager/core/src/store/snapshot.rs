@@ -161,7 +161,8 @@ pub fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
         put(Record::Row { row: *row, used: !has_free || state.rows.is_used(handle) })?;
     }
     for (task, extra) in &state.extras {
-        let (task, extra) = (*task, (**extra).clone());
+        let task = *task;
+        let extra = (**extra).clone();
         put(match extra.codes.is_empty() {
             true => Record::Extra { task, extra },
             false => Record::CodedExtra { task, codes: extra.codes.clone(), extra },
@@ -204,7 +205,8 @@ pub fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
 
 fn write_table<T: Object>(table: &Table<T>, put: &mut impl FnMut(Record) -> io::Result<()>) -> io::Result<()> {
     for (reference, object) in table.iter() {
-        let (handle, generation) = (reference.handle(), reference.generation());
+        let handle = reference.handle();
+        let generation = reference.generation();
         put(Record::Object { kind: T::KIND, handle, generation, bytes: object.encode().into() })?;
     }
     let (next, free) = table.allocation();
@@ -261,7 +263,9 @@ impl Restore {
         let state = &mut self.state;
         match record {
             Record::Head { index, now_ms, node_index, digest } => {
-                (state.index, state.now, state.node_index) = (index, Timestamp(now_ms), node_index);
+                state.index = index;
+                state.now = Timestamp(now_ms);
+                state.node_index = node_index;
                 self.expected = digest;
             }
             Record::Object { kind, handle, generation, bytes } => {

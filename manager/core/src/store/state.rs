@@ -372,7 +372,8 @@ impl State {
     /// See [`skep_cluster::state::ClusterState::tasks_revision`].
     pub fn tasks_revision(&self, id: ServiceId) -> Option<TasksRevision> {
         let service = self.services.reference(id)?;
-        let (handle, count) = (service.handle(), self.count(service));
+        let handle = service.handle();
+        let count = self.count(service);
         // The explanation of a spec is shown in its tasks, but can change without changing their versions.
         let is_explained = self.blocked.range((handle, 0)..=(handle, u64::MAX)).next().is_some();
         let service = self.services.lookup(service)?.meta.version;

@@ -71,9 +71,13 @@ impl Explanation {
 impl State {
     /// The change that records a node's report; `None` if the store would not change.
     pub fn report_status(&self, task: TaskRef, status: &TaskStatus) -> Option<Change> {
-        let (row, none) = (self.row(task)?, TaskExtra::default());
-        let (state, at_ms, exit) = (status.state, status.at.0, status.exit_code);
-        let (message, error) = (status.description(), status.error());
+        let row = self.row(task)?;
+        let none = TaskExtra::default();
+        let state = status.state;
+        let at_ms = status.at.0;
+        let exit = status.exit_code;
+        let message = status.description();
+        let error = status.error();
         let message = if message == usual_message(state) { "" } else { clip(&message) }.to_owned();
         let error = clip(&error).to_owned();
         let codes = Codes { reason: Code::of(status.reason.as_ref()), pod: Code::of(status.pod.as_ref()) };
@@ -116,7 +120,8 @@ impl State {
         if self.extra(handle).map_or(reason.is_none(), |extra| is_same(extra)) {
             return None;
         }
-        let (task, if_version) = (row.reference(handle), row.version);
+        let task = row.reference(handle);
+        let if_version = row.version;
         Some(match explanation.code.is_empty() {
             true => Change::ExplainTask { task, if_version, text: explanation.text },
             false => Change::CodedExplainTask { task, if_version, explanation },
@@ -142,7 +147,8 @@ impl State {
     }
 
     pub(super) fn status(&self, handle: u32, row: &TaskRow) -> TaskStatus {
-        let (extra, pod) = (self.extra(handle), self.pod_status(handle));
+        let extra = self.extra(handle);
+        let pod = self.pod_status(handle);
         // The message of a pod is generated again from the pod's status.
         let message = extra.map(|extra| extra.message.as_str()).filter(|_| pod.is_none() || row.state.is_terminal());
         let reason = self.reason(handle).or_else(|| {

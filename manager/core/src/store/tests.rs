@@ -116,7 +116,8 @@ fn documents_are_found_by_path_and_are_in_snapshots() {
 fn a_second_create_from_the_same_view_is_refused() {
     let mut world = World::new().nodes(1);
     let id = world.add_service("web", REPLICAS, |_| {});
-    let (first, second) = (create(&world, id, 1, 1), create(&world, id, 2, 1));
+    let first = create(&world, id, 1, 1);
+    let second = create(&world, id, 2, 1);
     let outcomes = world.propose(vec![Group::of(first), Group::of(second)]);
     assert_eq!(outcomes[1], Outcome::Refused(Refusal::SlotTaken { slot: 1 }));
 }
@@ -198,7 +199,8 @@ fn a_service_cannot_use_a_removed_network() {
         service
     };
     let network = NetworkId(7);
-    let (on_node, on_it) = (on("host"), on(&network.to_string()));
+    let on_node = on("host");
+    let on_it = on(&network.to_string());
     assert_eq!(refused(&mut world, Change::update(&on_it)), Refusal::NotFound { kind: Kind::Network, id: network.0 });
     world.apply(Change::update(&on_node));
 }
@@ -239,7 +241,8 @@ fn a_spec_is_stored_once_and_deleted_with_its_last_task() {
     let mut versions = vec![world.service(id).unwrap().spec_version];
     for n in 0..3 {
         world.update_service(id, |s| {
-            let (spec, spec_version) = (s.spec.clone(), s.spec_version);
+            let spec = s.spec.clone();
+            let spec_version = s.spec_version;
             s.previous = Some(Box::new(skep_proto::model::service::PreviousSpec { spec, spec_version }));
             s.spec.task.force_update = n + 1;
         });
@@ -259,7 +262,8 @@ fn a_return_to_the_previous_spec_restores_its_version() {
     let id = world.add_service("web", REPLICAS, |_| {});
     let first = world.service(id).unwrap();
     world.update_service(id, |s| {
-        let (spec, spec_version) = (s.spec.clone(), s.spec_version);
+        let spec = s.spec.clone();
+        let spec_version = s.spec_version;
         s.previous = Some(Box::new(skep_proto::model::service::PreviousSpec { spec, spec_version }));
         s.spec.task.force_update = 1;
     });
@@ -338,7 +342,9 @@ fn any_change(world: &World, dice: &[u32; 4]) -> Change {
         (0..=2, _) | (_, None) => {
             let mut created = create(world, service.1.id, (u128::from(a) << 32) | u128::from(c), 1 + c % 4);
             if let Change::CreateTask { restarts, .. } = &mut created {
-                restarts.extend((b % 3 == 0).then_some(1));
+                if b % 3 == 0 {
+                    restarts.push(1);
+                }
             }
             created
         }
@@ -413,7 +419,7 @@ proptest! {
         if let Some((state, from)) = restored {
             let state = replay(state, &world.log[from..]);
             prop_assert_eq!(state.digest(), world.view().digest());
-            prop_assert_eq!(Vec::from_iter(state.tasks()), Vec::from_iter(world.view().tasks()));
+            prop_assert_eq!(state.tasks().into_iter().collect::<Vec<_>>(), world.view().tasks().into_iter().collect::<Vec<_>>());
         }
     }
 }

@@ -55,7 +55,8 @@ pub fn choose(
     rng: &mut dyn Rng,
 ) -> Result<Vec<Change>, ChoiceError> {
     let VolumeChoice { node: _, empty, instead_of } = choice;
-    let (volume, hostname) = (name.to_owned(), node.description.hostname.clone());
+    let volume = name.to_owned();
+    let hostname = node.description.hostname.clone();
     let records = state.volumes_named(name);
     if is_unknown(state, name) {
         return Err(ChoiceError::Unknown(volume));
@@ -80,8 +81,10 @@ pub fn choose(
     chosen.users.extend(given_up.iter().flat_map(|record| record.users.iter().cloned()));
     chosen.may_be_empty = *empty;
     if let (None, [before]) = (stored, &given_up[..]) {
-        (chosen.labels, chosen.settings) = (before.labels.clone(), before.settings.clone());
-        (chosen.backups, chosen.has_own_labels) = (before.backups.clone(), before.has_own_labels);
+        chosen.labels = before.labels.clone();
+        chosen.settings = before.settings.clone();
+        chosen.backups = before.backups.clone();
+        chosen.has_own_labels = before.has_own_labels;
     }
     // The backups of an empty volume must not expire those of the lost data.
     chosen.backups.iter_mut().filter(|_| *empty).for_each(|history| history.lineage.clear());
@@ -117,9 +120,10 @@ fn given_up<'a>(
         }
     }
     match copies.into_values().find(|nodes| nodes.len() > 1) {
-        Some(nodes) => {
-            Err(ChoiceError::SeveralCopies { volume: name.to_owned(), nodes: Vec::from_iter(nodes).join(", ") })
-        }
+        Some(nodes) => Err(ChoiceError::SeveralCopies {
+            volume: name.to_owned(),
+            nodes: nodes.into_iter().collect::<Vec<_>>().join(", "),
+        }),
         None => Ok(others.collect()),
     }
 }
@@ -169,7 +173,8 @@ pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
 /// Creates records for the volumes of a node that is being removed, if services need them and no task has run on any
 /// copy. Once the node's report is gone, nothing else would show that these volumes exist.
 pub fn before_removal(state: &State, node: &Node, rng: &mut dyn Rng) -> Vec<Change> {
-    let (description, mounted) = (&node.description, mounted(state, node));
+    let description = &node.description;
+    let mounted = mounted(state, node);
     let is_only_copy =
         |name: &str| !state.nodes().values().any(|other| other.id != node.id && other.description.has_volume(name));
     let unrecorded = description.volumes.iter().chain(&description.local_volumes).filter(|name| {
@@ -184,7 +189,8 @@ pub fn before_removal(state: &State, node: &Node, rng: &mut dyn Rng) -> Vec<Chan
 /// Returns the volumes among `names` that a prune on `node` must keep: volumes of services, even of services without
 /// tasks; claims, which exist without a service; folders of stacks; and volumes with a schedule or a standby.
 pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String> {
-    let (mounted, folders) = (mounted(state, node), super::stack_storage::folders(state));
+    let mounted = mounted(state, node);
+    let folders = super::stack_storage::folders(state);
     let has_user = |record: &Arc<ClusterVolume>| {
         let mut services = record.users.iter().filter_map(|user| Some((state.services().named(&user.service)?, user)));
         services.any(|(service, user)| {

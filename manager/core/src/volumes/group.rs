@@ -104,8 +104,10 @@ impl User<'_> {
 
 impl<'a> VolumeGroup<'a> {
     pub fn of(state: &'a State, first: &'a ClusterVolume) -> Self {
-        let (mut records, mut known) = (vec![first], BTreeSet::from([first.name().to_owned()]));
-        let (mut next, mut stacks) = (0, BTreeSet::new());
+        let mut records = vec![first];
+        let mut known = BTreeSet::from([first.name().to_owned()]);
+        let mut next = 0;
+        let mut stacks = BTreeSet::new();
         while let Some(record) = records.get(next).copied() {
             next += 1;
             if let Some(stack) = record.gathered_with()
@@ -117,7 +119,7 @@ impl<'a> VolumeGroup<'a> {
                     .filter(|other| other.owner == first.owner && other.gathered_with() == Some(stack));
                 records.extend(others.filter(|other| known.insert(other.name().to_owned())).map(|other| &**other));
             }
-            let names = users(state, record).flat_map(|user| Vec::from_iter(user.volumes()));
+            let names = users(state, record).flat_map(|user| user.volumes().into_iter().collect::<Vec<_>>());
             let new = names.filter(|name| known.insert(name.clone()));
             records.extend(new.filter_map(|name| state.volume_on(&name, first.owner)).map(|record| &**record));
         }
@@ -194,7 +196,7 @@ impl<'a> VolumeGroup<'a> {
         let users = self.users().filter(|user| distance::concerns(user.service));
         let pod =
             |user: User<'_>| Some(Pod { service: self.state.services().reference(user.service.id)?, slot: user.slot });
-        BTreeSet::from_iter(users.filter_map(pod)).into_iter().collect()
+        users.filter_map(pod).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     pub fn nearness(&self, targets: &mut Targets<'_>) -> Nearness {
@@ -239,7 +241,8 @@ impl<'a> VolumeGroup<'a> {
         targets: &mut Targets<'_>,
         nodes: impl Iterator<Item = &'a Node>,
     ) -> Result<NodeId, MoveError> {
-        let (mut able, mut refusal) = (BTreeMap::<_, Vec<NodeId>>::new(), None);
+        let mut able = BTreeMap::<_, Vec<NodeId>>::new();
+        let mut refusal = None;
         let nearness = self.nearness(targets);
         let destination = self.users().find_map(|user| user.destination(self.state, self.owner()));
         for node in nodes.filter(|node| destination.is_none_or(|destination| destination == node.id)) {
@@ -254,14 +257,15 @@ impl<'a> VolumeGroup<'a> {
         let tasks = self.tasks();
         let best = able.values().find_map(|nodes| targets.best(nodes, &tasks).ok());
         // If no node fits, ask again with all nodes together, so that the explanation counts all of them.
-        best.map_or_else(|| targets.best(&Vec::from_iter(able.into_values().flatten()), &tasks), Ok)
+        best.map_or_else(|| targets.best(&able.into_values().flatten().collect::<Vec<_>>(), &tasks), Ok)
             .map_err(MoveError::Unfit)
     }
 
     /// Refuses to move a member that is alone on its node to a node with a sibling, if it can wait for its own node. A
     /// drain is usually temporary, and nothing would move the member back.
     pub fn check_distance(&self, targets: &mut Targets<'_>, to: NodeId) -> Result<(), MoveError> {
-        let (owner, nearness) = (self.state.nodes().get(self.owner()), self.nearness(targets));
+        let owner = self.state.nodes().get(self.owner());
+        let nearness = self.nearness(targets);
         let may_return = owner.is_some_and(|node| {
             node.spec.availability != Availability::Active
                 && self.users().all(|user| allows_staying(node, &user.service.spec.task))
@@ -332,7 +336,9 @@ pub(super) enum Data {
 pub(super) fn hand_over(state: &State, record: &mut ClusterVolume, to: NodeId, epoch: u64, data: Data) {
     record.path = ClusterVolume::path(record.name(), to);
     record.owner_name = state.nodes().get(to).map(|node| node.description.hostname.clone()).unwrap_or_default();
-    (record.owner, record.epoch, record.may_be_empty) = (to, epoch, record.folder.is_some());
+    record.owner = to;
+    record.epoch = epoch;
+    record.may_be_empty = record.folder.is_some();
     record.standbys.retain(|standby| standby.node != to);
     for standby in &mut record.standbys {
         let earliest = if data == Data::Continued { standby.earliest } else { 0 };

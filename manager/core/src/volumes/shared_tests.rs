@@ -60,7 +60,8 @@ fn services_that_share_volumes_through_others_start_and_move_together() {
 #[test]
 fn volumes_move_for_a_new_service_that_cannot_run_where_they_are() {
     let mut world = world();
-    let (a, b) = (world.deploy("a", 1, once(&["data"])), world.deploy("b", 1, once(&["more"])));
+    let a = world.deploy("a", 1, once(&["data"]));
+    let b = world.deploy("b", 1, once(&["more"]));
     assert_eq!(homes(&world, [a, b]), ["n1", "n2"]);
     let home = world.named("n2");
     let both = world.deploy("both", 1, |spec| {
@@ -112,7 +113,8 @@ fn recording_the_storage_replaces_no_task_and_runs_no_job_again() {
 #[test]
 fn an_anonymous_volume_is_waited_for_unless_it_is_empty() {
     let mut world = world();
-    let (one, many) = (world.deploy("one", 1, anonymous), world.deploy("many", 3, anonymous));
+    let one = world.deploy("one", 1, anonymous);
+    let many = world.deploy("many", 3, anonymous);
     let blank = world.deploy("blank", 1, anonymous);
     let lost = [one, blank].map(|id| world.homes(id).remove(0));
     world.update_node(world.named(&lost[1]), |node| node.description.empty_volumes.push("blank-1".into()));
@@ -171,7 +173,8 @@ fn a_group_needs_room_for_all_its_tasks_on_one_node() {
     });
     let spec = |name: &str, replicas| {
         let mut spec = world.service(id).unwrap().spec.clone();
-        (spec.annotations.name, spec.mode) = (name.to_owned(), ServiceMode::Replicated { replicas });
+        spec.annotations.name = name.to_owned();
+        spec.mode = ServiceMode::Replicated { replicas };
         spec
     };
     let group = |services| ServiceGroup { services, nodes: Vec::new(), preferred: None };
@@ -201,7 +204,7 @@ fn a_renamed_service_gets_no_node_while_its_predecessor_writes() {
             let groups = world.plans().groups;
             world.propose(groups);
         }
-        assert_eq!(Vec::from_iter(world.tasks(new).iter().map(|task| task.node)), [None], "{source}");
+        assert_eq!(world.tasks(new).iter().map(|task| task.node).collect::<Vec<_>>(), [None], "{source}");
         world.settle();
         assert_eq!((world.tasks(old).len(), world.running(new).len()), (0, 1), "{source}");
     }

@@ -91,7 +91,8 @@ impl World {
     }
 
     pub(super) fn choose(&mut self, node: &str, empty: bool, instead_of: &str) -> Result<(), ChoiceError> {
-        let (state, choice) = (self.view(), VolumeChoice { node: node.into(), empty, instead_of: instead_of.into() });
+        let state = self.view();
+        let choice = VolumeChoice { node: node.into(), empty, instead_of: instead_of.into() };
         let node = state.nodes().get(self.named(node)).unwrap();
         let changes = choice::choose(&state, "data", node, &choice, &mut rand::rng())?;
         self.propose(vec![changes.into()]);
@@ -183,7 +184,8 @@ fn data_on_which_no_task_has_run_is_waited_for_too() {
 fn a_volume_that_its_node_has_lost_is_not_created_again() {
     let mut world = world();
     let id = world.deploy("db", 1, mount("data", None));
-    let (task, state) = (world.running(id).remove(0), world.view());
+    let task = world.running(id).remove(0);
+    let state = world.view();
     assert_eq!(mounts::recorded(&state, state.row(state.reference(task.id).unwrap()).unwrap()), ["data"]);
     world.update_node(world.named("n1"), |node| node.description.local_volumes.clear());
     world.end(&task, TaskState::Failed, "x");
@@ -270,8 +272,12 @@ fn a_task_that_nothing_can_replace_outlasts_the_loss_and_the_drain_of_its_node()
             mount("data", None)(spec);
             spec.annotations.labels.insert(VOLUME_POLICY_LABEL.into(), STAY.into());
         });
-        let (before, home) = (world.running(id), world.named("n1"));
-        world.update_node(home, |node| (node.state, node.spec.availability) = (state, availability));
+        let before = world.running(id);
+        let home = world.named("n1");
+        world.update_node(home, |node| {
+            node.state = state;
+            node.spec.availability = availability;
+        });
         world.pass(MINUTE);
         assert_eq!(
             world.waits(id),
@@ -279,7 +285,10 @@ fn a_task_that_nothing_can_replace_outlasts_the_loss_and_the_drain_of_its_node()
              data NODE` chooses another copy; the label skep.volume-policy=empty lets the service start elsewhere \
              without its data"
         );
-        world.update_node(home, |node| (node.state, node.spec.availability) = (NodeState::Ready, Availability::Active));
+        world.update_node(home, |node| {
+            node.state = NodeState::Ready;
+            node.spec.availability = Availability::Active;
+        });
         world.pass(MINUTE);
         assert_eq!(world.tasks(id), before);
     }

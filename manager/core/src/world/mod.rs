@@ -120,7 +120,8 @@ impl World {
     /// The same cluster under a new leader, which has only the state.
     #[must_use]
     pub fn under_new_leader(&self) -> Self {
-        let (paused, stack_planners) = (self.paused.clone(), self.stack_planners.clone());
+        let paused = self.paused.clone();
+        let stack_planners = self.stack_planners.clone();
         Self { paused, stack_planners, agents_run: self.agents_run, ..Self::of(self.view(), self.now) }
     }
 
@@ -275,7 +276,8 @@ impl World {
     }
 
     pub fn propose(&mut self, groups: Vec<Group>) -> Vec<Outcome> {
-        let (index, mut touched) = (self.state.index() + 1, Touched::default());
+        let index = self.state.index() + 1;
+        let mut touched = Touched::default();
         let bytes = Entry { at_ms: self.now.0, proposer: NodeId(0), groups }.encode();
         let entry = Entry::decode(&bytes).unwrap();
         let outcomes = Arc::make_mut(&mut self.state).apply(index, &entry, &mut touched);

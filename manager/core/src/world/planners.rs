@@ -41,7 +41,9 @@ impl<P: Planner> Queued for (P, Queue<P::Key>) {
 
     fn plan(&mut self, state: &State, env: &mut Env<'_>) -> Plan {
         let (planner, queue) = self;
-        let (keys, mut all, mut again) = (queue.take(usize::MAX, env.now), Plan::default(), Vec::new());
+        let keys = queue.take(usize::MAX, env.now);
+        let mut all = Plan::default();
+        let mut again = Vec::new();
         for &key in &keys {
             let plan = planner.plan(state, key, env);
             all.groups.extend(plan.groups);
@@ -85,7 +87,8 @@ impl World {
         assert_eq!(allocated, Allocator::default().plan_missing(&state), "a new leader plans the same");
         *self.shared_lease_wait.lock() = self.lease_wait;
         self.touched.clear();
-        let (mut env, mut all) = (Env { now: self.now, rng: &mut self.rng }, Plan::default());
+        let mut env = Env { now: self.now, rng: &mut self.rng };
+        let mut all = Plan::default();
         for planner in self.planners.active(&self.paused) {
             planner.add_all(&state);
             let plan = planner.plan(&state, &mut env);
@@ -101,7 +104,8 @@ impl World {
         for _ in 0..MAX_ROUNDS {
             self.run_due_planners();
             if !self.settle_stacks() {
-                let (now, sweep) = (self.now, self.planners.next_sweep);
+                let now = self.now;
+                let sweep = self.planners.next_sweep;
                 let waits = self.planners.active(&self.paused).filter_map(|planner| planner.wait(now));
                 let next = waits.map(|wait| now.after(wait)).chain(self.stacks.next()).fold(sweep, Timestamp::min);
                 return next.max(Timestamp(now.0 + 1));

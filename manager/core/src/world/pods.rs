@@ -34,14 +34,17 @@ impl World {
     pub fn add_zoned_node(&mut self, name: &str, zone: &str) -> NodeId {
         self.add_node(name, |node| {
             node.description.cluster_version = CLUSTER_VERSION;
-            node.spec.annotations.labels.extend((!zone.is_empty()).then(|| ("zone".into(), zone.into())));
+            if !zone.is_empty() {
+                node.spec.annotations.labels.push(("zone".into(), zone.into()));
+            }
         })
     }
 
     /// Creates the service `NAMESPACE_NAME`, whose pods have the label `app` with the name up to a dash.
     pub fn add_workload(&mut self, path: &str, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
         let (namespace, name) = path.split_once('/').unwrap();
-        let (service, labels) = (format!("{namespace}_{name}"), app(name.split('-').next().unwrap()));
+        let service = format!("{namespace}_{name}");
+        let labels = app(name.split('-').next().unwrap());
         let workload =
             Workload { service: service.clone(), labels: labels.clone(), hostname: name.into(), ..Workload::default() };
         self.change_namespace(namespace, |found| found.workloads.push(workload));
@@ -73,7 +76,8 @@ impl World {
     }
 
     pub fn put_document(&mut self, path: &str, content: SecretData) {
-        let (state, path) = (self.view(), path.to_owned());
+        let state = self.view();
+        let path = path.to_owned();
         self.apply(match state.documents().named(&path) {
             Some(known) => Change::update(&Document { content, ..(**known).clone() }),
             None => {

@@ -33,7 +33,8 @@ impl Sample {
     /// Nodes whose name begins with `m` are managers; the first one leads.
     pub fn new(nodes: &[&str]) -> Self {
         let node = |(i, name): (usize, &&str)| {
-            let (id, index) = (NodeId(i as u128 + 1), u16::try_from(i).expect("few nodes"));
+            let id = NodeId(i as u128 + 1);
+            let index = u16::try_from(i).expect("few nodes");
             // From 10.0.0.1 on.
             let address = SocketAddr::from((Ipv4Addr::from(0x0a00_0001 + u32::from(index)), 2377));
             let is_manager = name.starts_with('m');

@@ -59,7 +59,8 @@ impl World {
 
     /// Settles the stacks that have changed, or whose time has come. Returns whether that has changed the state.
     pub fn settle_stacks(&mut self) -> bool {
-        let (index, now) = (self.state.index(), self.now);
+        let index = self.state.index();
+        let now = self.now;
         if std::mem::replace(&mut self.stacks.index, index) != index {
             let known = std::mem::take(&mut self.stacks.stacks);
             for (position, planner) in self.stack_planners.iter().enumerate() {

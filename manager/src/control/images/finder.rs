@@ -108,7 +108,8 @@ impl Finder {
         reference: &str,
         (node, may_pull): (NodeId, bool),
     ) -> Option<Found> {
-        let (deadline, puller) = (Instant::now() + PULL, may_pull.then_some(node));
+        let deadline = Instant::now() + PULL;
+        let puller = may_pull.then_some(node);
         let architecture = |node: &Node| go_architecture(&node.description.platform.architecture).to_owned();
         let wanted = state.nodes().get(node).map(|node| architecture(node))?;
         let entry = {
@@ -135,7 +136,8 @@ impl Finder {
                     asked.look_at(remote, node, since, reference).await;
                 }
                 _ => {
-                    (asked.at, asked.puller) = (Instant::now(), Some((this, Instant::now())));
+                    asked.at = Instant::now();
+                    asked.puller = Some((this, Instant::now()));
                     return None;
                 }
             }
@@ -154,8 +156,9 @@ impl Asked {
         let answer = timeout(ANSWER, remote.image(node, reference, Some(&self.ticket))).await;
         match answer.ok().and_then(Result::ok).unwrap_or_default() {
             NodeImage { manifest: Some(SharedManifest { manifest, index, .. }), .. } => {
-                let (index, ticket, addresses) =
-                    (index.unwrap_or_default(), self.ticket.clone(), self.addresses.clone());
+                let index = index.unwrap_or_default();
+                let ticket = self.ticket.clone();
+                let addresses = self.addresses.clone();
                 self.found = Some(Found { manifest, index, holders: vec![node], ticket, addresses });
                 self.at = Instant::now();
             }
@@ -219,8 +222,11 @@ async fn ask(remote: &dyn RemoteImages, nodes: BTreeMap<NodeId, bool>, reference
         .into_keys()
         .map(async |node| (node, timeout(ANSWER, remote.image(node, reference, permit)).await));
     let mut answers: FuturesUnordered<_> = answers.collect();
-    let (mut found, mut addresses): (Option<(Bytes, String)>, _) = (None, BTreeMap::new());
-    let (mut holders, mut puller, mut end) = (Vec::new(), None, Instant::now() + ANSWER);
+    let mut found: Option<(Bytes, String)> = None;
+    let mut addresses = BTreeMap::new();
+    let mut holders = Vec::new();
+    let mut puller = None;
+    let mut end = Instant::now() + ANSWER;
     while let Ok(Some((node, answer))) = tokio::time::timeout_at(end, answers.next()).await {
         let Ok(Ok(NodeImage { manifest, address, is_pulling })) = answer else { continue };
         addresses.extend(address.map(|address| (node, address)));
@@ -238,7 +244,8 @@ async fn ask(remote: &dyn RemoteImages, nodes: BTreeMap<NodeId, bool>, reference
     }
     drop(answers);
     let found = found.map(|(manifest, index)| {
-        let (ticket, addresses) = (ticket.clone(), addresses.clone());
+        let ticket = ticket.clone();
+        let addresses = addresses.clone();
         Found { manifest, index, holders, ticket, addresses }
     });
     Asked { at: Instant::now(), found, ticket, addresses, puller }

@@ -58,7 +58,8 @@ impl Control {
     ) -> Result<Vec<OfferedImage>, ControlError> {
         // The nodes that have it may have changed since they were asked for a task.
         self.images.forget(reference);
-        let (state, mut offers) = (self.parts.store.view(), Vec::new());
+        let state = self.parts.store.view();
+        let mut offers = Vec::new();
         for node in nodes {
             let found = self.images.find(&*self.parts.remote, &state, reference, (*node, false)).await;
             let found = found.ok_or_else(|| {
@@ -82,7 +83,7 @@ fn neighbours(state: &State, node: NodeId, reference: &str) -> Option<BTreeSet<N
         state.services().get(*id).is_some_and(|service| is_in_mesh(service) || !service.spec.task.networks.is_empty())
     };
     let tasks = state.tasks_on_node(node).into_iter().filter(|task| uses(task, reference));
-    for service in BTreeSet::from_iter(tasks.filter_map(|task| task.service).filter(is_linked)) {
+    for service in tasks.filter_map(|task| task.service).filter(is_linked).collect::<BTreeSet<_>>() {
         let rows = state.services().reference(service).into_iter().flat_map(|service| state.rows_of_service(service));
         let live = rows.filter(|(_, row)| !row.is_dead());
         nodes.extend(live.filter_map(|(_, row)| Some(state.nodes().lookup(row.node?)?.id)));
@@ -158,7 +159,8 @@ impl Images for ImageService {
         let peers = offered.peers.iter();
         let peers = peers.map(|peer| wire::Peer { node: peer.node.clone(), address: peer.address.to_string() });
         let OfferedImage { index, ticket, .. } = &offered;
-        let (index, ticket) = (index.clone(), ticket.clone());
+        let index = index.clone();
+        let ticket = ticket.clone();
         Ok(Response::new(wire::FindResponse { manifest: found.manifest, index, ticket, peers: peers.collect() }))
     }
 

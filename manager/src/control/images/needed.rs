@@ -30,19 +30,25 @@ impl NeededImages {
 
     /// Those of `asked` that name a needed image, or a repository of a stack's service.
     pub fn among(&self, state: Arc<State>, mut asked: Vec<String>) -> Vec<String> {
-        let services = Vec::from_iter(state.services().values().filter(|service| !service.pending_delete)).into_iter();
-        let repositories = BTreeSet::from_iter(services.clone().flat_map(|service| repositories(&service.spec)));
+        let services = state
+            .services()
+            .values()
+            .filter(|service| !service.pending_delete)
+            .into_iter()
+            .collect::<Vec<_>>()
+            .into_iter();
+        let repositories: BTreeSet<_> = services.clone().flat_map(|service| repositories(&service.spec)).collect();
         let specs = services.flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]);
-        let images = BTreeSet::from_iter(specs.flatten().flat_map(|spec| spec.task.images()));
-        let of_services = BTreeSet::from_iter(images.into_iter().map(key));
-        let (configs, prefix) =
-            (state.configs().values().map(|one| (one.id.0, one.meta.version)), Kind::Release.prefix());
+        let images: BTreeSet<_> = specs.flatten().flat_map(|spec| spec.task.images()).collect();
+        let of_services: BTreeSet<_> = images.into_iter().map(key).collect();
+        let configs = state.configs().values().map(|one| (one.id.0, one.meta.version));
+        let prefix = Kind::Release.prefix();
         let releases = state.documents().named_with_prefix(&prefix).map(|one| (one.id.0, one.meta.version));
-        let sources = Vec::from_iter(configs.chain(releases));
+        let sources: Vec<_> = configs.chain(releases).collect();
         let mut known = self.of_revisions.lock();
         if known.0 != sources {
             let view = View(state);
-            let images = BTreeSet::from_iter(self.planners.iter().flat_map(|planner| planner.kept_images(&view)));
+            let images: BTreeSet<_> = self.planners.iter().flat_map(|planner| planner.kept_images(&view)).collect();
             *known = (sources, images.iter().map(|image| key(image)).collect());
         }
         asked.retain(|key| of_services.contains(key) || repositories.contains(key) || known.1.contains(key));
@@ -74,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_pinned_image_is_needed_by_its_digest_and_another_by_its_tag() {
-        let (mut world, digest) = (World::new(), format!("sha256:{}", "a".repeat(64)));
+        let mut world = World::new();
+        let digest = format!("sha256:{}", "a".repeat(64));
         for (name, image) in [("web", format!("shop-web:latest@{digest}")), ("db", "postgres".into())] {
             world.add_service(name, ServiceMode::Global, |spec| {
                 spec.task.containers[0].image = image;

@@ -18,7 +18,7 @@ pub fn is_displaced(view: &dyn ClusterView, task: &TaskFacts) -> bool {
         |task: &TaskFacts| task.node.and_then(|node| view.node(node)).is_none_or(|node| node.state == NodeState::Down);
     // A replacement takes over when it may start, and from a task that is kept on a lost node.
     let rank = |task: &TaskFacts| (task.desired == TaskState::Running, !is_down(task), task.state, task.id);
-    let addresses = |task: &TaskFacts| Vec::from_iter(task.attachments.iter().flat_map(|on| on.addresses.clone()));
+    let addresses = |task: &TaskFacts| task.attachments.iter().flat_map(|on| on.addresses.clone()).collect::<Vec<_>>();
     let own = addresses(task);
     view.tasks_of_service(service).iter().any(|other| {
         (TaskState::Assigned..=TaskState::Running).contains(&other.state)

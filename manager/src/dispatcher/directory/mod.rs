@@ -77,7 +77,8 @@ impl Directory {
     /// Advances to `view`. `changes` are all those since the present view.
     pub fn update(&mut self, view: Arc<dyn ClusterView>, changes: &Changes, unready: &Unready) -> Update {
         let before = std::mem::replace(&mut self.view, Arc::clone(&view));
-        let (mut update, mut tasks) = (Update::default(), BTreeSet::<(Owner, u32)>::new());
+        let mut update = Update::default();
+        let mut tasks = BTreeSet::<(Owner, u32)>::new();
         let everything;
         let touched = match changes {
             Changes::Some(touched) => touched,
@@ -88,7 +89,7 @@ impl Directory {
                 &everything
             }
         };
-        let nodes = BTreeSet::from_iter(touched.nodes.iter().copied());
+        let nodes: BTreeSet<_> = touched.nodes.iter().copied().collect();
         let condition = |view: &dyn ClusterView, id| {
             view.node(id).map(|node| (node.state == NodeState::Down, node.host_answers(), node.unready().to_vec()))
         };
@@ -98,7 +99,7 @@ impl Directory {
         {
             tasks.extend(view.tasks_on_node(id).iter().map(|task| (task.service, task.handle)));
         }
-        for id in BTreeSet::from_iter(touched.services.iter().copied()) {
+        for id in touched.services.iter().copied().collect::<BTreeSet<_>>() {
             self.update_service(&*before, id, &mut update);
             tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
             tasks.extend(self.handles(Some(id)));
@@ -106,12 +107,12 @@ impl Directory {
         let placed = touched.tasks.iter().filter(|task| task.old_node.or(task.new_node).is_some());
         tasks.extend(placed.map(|task| (task.service, task.handle)));
         // A fixed address passes from one task to another.
-        for id in BTreeSet::from_iter(tasks.iter().filter_map(|(owner, _)| *owner)) {
+        for id in tasks.iter().filter_map(|(owner, _)| *owner).collect::<BTreeSet<_>>() {
             if fixed::is_used(&*view, id) {
                 tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
             }
         }
-        let owners = BTreeSet::from_iter(tasks.iter().map(|(owner, _)| *owner));
+        let owners: BTreeSet<_> = tasks.iter().map(|(owner, _)| *owner).collect();
         for (owner, handle) in tasks {
             if view.task_at(handle).is_some_and(|task| task.service == owner && derive::is_stranded(&*view, &task)) {
                 self.stranded.insert((owner, handle));
@@ -157,19 +158,25 @@ impl Directory {
         self.in_mesh.remove(&id);
         let was_common = self.common.remove(&id).is_some();
         if let Some(service) = self.view.service(id) {
-            for network in BTreeSet::from_iter(derive::networks_of(&service)) {
+            for network in derive::networks_of(&service).into_iter().collect::<BTreeSet<_>>() {
                 self.services_by_network.insert((network, id));
                 update.services_by_network.entry(network).or_default().push(id);
             }
             let is_in_mesh = derive::is_in_mesh(&service);
-            self.in_mesh.extend(is_in_mesh.then_some(id));
-            self.common.extend((is_in_mesh || Autoscale::of(&service.spec).is_some()).then_some(id));
+            if is_in_mesh {
+                self.in_mesh.push(id);
+            }
+            if is_in_mesh || Autoscale::of(&service.spec).is_some() {
+                self.common.push(id);
+            }
         }
-        update.common_services.extend((was_common || self.common.contains(&id)).then_some(id));
+        if was_common || self.common.contains(&id) {
+            update.common_services.push(id);
+        }
     }
 
     fn update_stranded(&mut self, owner: Owner, unready: &Unready, update: &mut Update) {
-        let stranded = Vec::from_iter(self.stranded.range((owner, 0)..=(owner, u32::MAX)).copied());
+        let stranded: Vec<_> = self.stranded.range((owner, 0)..=(owner, u32::MAX)).copied().into_iter().collect();
         let mut all = self.endpoints(owner).into_iter().flat_map(|all| all.by_handle.iter());
         let has_other = !stranded.is_empty()
             && all.any(|(handle, endpoint)| endpoint.view.serving && !self.stranded.contains(&(owner, *handle)));

@@ -80,18 +80,24 @@ impl Peers {
         has_cluster_changed: bool,
         update: &mut Update,
     ) -> BTreeSet<NodeId> {
-        let (was_full_mesh, mut changed) = (self.is_full_mesh(), BTreeSet::new());
+        let was_full_mesh = self.is_full_mesh();
+        let mut changed = BTreeSet::new();
         for &id in nodes {
             let node = view.node(id);
             self.update_keys(id, before.node(id).as_deref(), node.as_deref());
             let membership = node.as_ref().and_then(|node| node.manager);
             let was_manager = self.managers.remove(&id).is_some();
             self.managers.extend(membership.map(|membership| (id, membership.address)));
-            update.common_nodes.extend((was_manager || membership.is_some()).then_some(id));
-            let (old, new) = (self.all.get(&id).map(|old| &old.peer), node.and_then(|node| derive::peer(&node)));
+            if was_manager || membership.is_some() {
+                update.common_nodes.push(id);
+            }
+            let old = self.all.get(&id).map(|old| &old.peer);
+            let new = node.and_then(|node| derive::peer(&node));
             if old != new.as_ref() {
                 let next = |peer: Option<&Peer>| peer?.wireguard.as_ref()?.next;
-                update.next_keys.extend((next(old) != next(new.as_ref())).then(|| (id, next(new.as_ref()))));
+                if next(old) != next(new.as_ref()) {
+                    update.next_keys.push((id, next(new.as_ref())));
+                }
                 self.set(id, new);
                 changed.insert(id);
             }

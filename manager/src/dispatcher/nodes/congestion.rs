@@ -71,7 +71,8 @@ mod tests {
 
     /// Of 1,000 nodes, `late` send a message every four seconds until `end`, and one is silent.
     fn excuse(late: u128, end: u64) -> Option<u64> {
-        let (start, mut congestion) = (Instant::now(), Congestion::default());
+        let start = Instant::now();
+        let mut congestion = Congestion::default();
         let at = |seconds| start + Duration::from_secs(seconds);
         (0..1000).for_each(|node| congestion.heard(NodeId(node), start, TIMEOUT));
         for seconds in (2..=end).step_by(2) {

@@ -61,7 +61,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_task_waits_while_it_is_led_to_and_no_longer_than_the_limit() {
-        let (mut draining, now, second) = (Draining::default(), Instant::now(), Duration::from_secs(1));
+        let mut draining = Draining::default();
+        let now = Instant::now();
+        let second = Duration::from_secs(1);
         assert!(!draining.must_wait(TaskId(1), 1, now + second, || false));
         assert!(draining.must_wait(TaskId(1), 1, now + second, || true));
         // The first limit applies.

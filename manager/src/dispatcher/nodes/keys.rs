@@ -114,7 +114,8 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(1000);
 
     fn announced() -> (Keys, FakeView) {
-        let (mut keys, mut view) = (Keys::default(), FakeView::default());
+        let mut keys = Keys::default();
+        let mut view = FakeView::default();
         for id in [A, B, C] {
             let mut node = fake::node(id.0);
             node.description.wireguard = Some(WireGuard { port: 51820, key: [1; 32], next: None });

@@ -93,7 +93,9 @@ impl Routing {
         let routes = self.nodes.entry(node).or_default();
         let topics = std::mem::take(&mut routes.topics).into_iter().chain(routes.leaving.keys().copied());
         routes.leaving = topics.map(|topic| (topic, 1)).collect();
-        (routes.session, routes.sets, routes.applied_sets) = (session, 0, 0);
+        routes.session = session;
+        routes.sets = 0;
+        routes.applied_sets = 0;
         routes.steps.clear();
     }
 
@@ -128,7 +130,7 @@ impl Routing {
     /// The tasks must get no new connections.
     pub fn withdraw(&mut self, owner: Owner, tasks: Vec<TaskId>) {
         if !tasks.is_empty() {
-            self.withdraw_from(&Vec::from_iter(self.subscribers(Topic::Endpoints(owner))), tasks);
+            self.withdraw_from(&self.subscribers(Topic::Endpoints(owner)).into_iter().collect::<Vec<_>>(), tasks);
         }
     }
 
@@ -200,7 +202,9 @@ impl Routing {
 
     /// No other manager knows the routes of this ready node any longer.
     pub fn miss(&mut self, node: NodeId) {
-        self.unknown.extend((!self.has(node)).then_some(node));
+        if !self.has(node) {
+            self.unknown.push(node);
+        }
     }
 
     pub fn facts(&self) -> &Facts {
@@ -250,9 +254,9 @@ impl Routing {
         for (_, step) in routes.steps.drain(..done) {
             routes.applied = Progress { serial: step.serial, index: step.index.max(routes.applied.index) };
         }
-        let left = Vec::from_iter(routes.leaving.extract_if(.., |_, set| *set <= routes.applied_sets));
+        let left: Vec<_> = routes.leaving.extract_if(.., |_, set| *set <= routes.applied_sets).into_iter().collect();
         let done = routes.owed.partition_point(|serial| *serial < routes.applied.serial);
-        let settled = Vec::from_iter(routes.owed.drain(..done));
+        let settled: Vec<_> = routes.owed.drain(..done).collect();
         left.into_iter().for_each(|(topic, _)| self.unsubscribe(node, topic));
         self.settle(settled)
     }

@@ -143,7 +143,8 @@ mod tests {
 
     /// For how many seconds a node is doubtful, and whether its host counts as answering then.
     fn doubt(reach: Reach, silent: usize, all: usize) -> (u64, bool) {
-        let (start, mut silence) = (Instant::now(), Silence::new(Duration::from_secs(5)));
+        let start = Instant::now();
+        let mut silence = Silence::new(Duration::from_secs(5));
         let mut now = start;
         loop {
             match silence.judge(NodeId(1), reach, Census { silent, all }, now, GRACE) {
@@ -166,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_host_no_longer_answers_after_two_probes_in_a_row_unless_the_leader_is_cut_off() {
-        let (mut silence, now) = (Silence::new(GRACE), Instant::now());
+        let mut silence = Silence::new(GRACE);
+        let now = Instant::now();
         let probes =
             [(Reach::Nothing, 0), (Reach::Host, 0), (Reach::Nothing, 3), (Reach::Nothing, 0), (Reach::Nothing, 0)];
         let answers =

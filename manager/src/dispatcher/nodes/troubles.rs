@@ -95,7 +95,8 @@ impl Troubles {
         let check = |kind: Refusal| {
             let hosts = self.refused.values().filter(|(why, _, at)| *why == kind && now < *at + REFUSAL_MEMORY);
             let mut hosts = hosts.map(|(_, address, _)| address);
-            let (first, others) = (hosts.next()?, hosts.count());
+            let first = hosts.next()?;
+            let others = hosts.count();
             let who = if others == 0 { format!("the host at {first}") } else { format!("{first} and {others} more") };
             Some(match kind {
                 Refusal::Unknown => Check::failed(
@@ -128,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_link_flaps_while_one_daemon_has_lost_three_recent_sessions() {
-        let (start, node) = (Instant::now(), NodeId(1));
+        let start = Instant::now();
+        let node = NodeId(1);
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut troubles = Troubles::new(Duration::from_secs(150));
         let flaps = [(1, 0), (2, 1), (3, 2), (3, 10), (3, 70), (3, 130)].map(|(instance, second)| {

@@ -110,7 +110,8 @@ impl AssignmentSet {
         changes: &SubscriptionChanges,
         drains: &mut dyn FnMut(TaskId, u32) -> bool,
     ) -> Option<Outgoing> {
-        let (view, mut out) = (&*directory.view, Vec::new());
+        let view = &*directory.view;
+        let mut out = Vec::new();
         let SharedChanges { encoded, positions, kept } = self.diff_endpoints(directory, dirty, changes);
         if changes.networks_changed || !dirty.networks.is_empty() {
             self.diff_networks(view, dirty, &mut out);
@@ -183,7 +184,8 @@ impl AssignmentSet {
 
     fn diff_networks(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
         // Every node needs the routing mesh.
-        let (ingress, networks) = (view.ingress(), &self.subscriptions.networks);
+        let ingress = view.ingress();
+        let networks = &self.subscriptions.networks;
         let is_wanted = |id: &NetworkId| networks.contains(id) || ingress == Some(*id);
         let keys: BTreeSet<NetworkId> = networks
             .iter()
@@ -250,7 +252,7 @@ impl AssignmentSet {
     fn renew_logins(&mut self, view: &dyn ClusterView, out: &mut Vec<AssignmentChange>) {
         let logins = view.document_at(&Logins::path()).map(|document| document.meta.version);
         if std::mem::replace(&mut self.logins, logins) != logins {
-            let mut specs = Vec::from_iter(self.specs.keys().filter_map(|key| view.spec(*key)));
+            let mut specs: Vec<_> = self.specs.keys().filter_map(|key| view.spec(*key)).collect();
             specs.sort_by_key(|spec| spec.key);
             out.extend(specs.into_iter().map(AssignmentChange::PutSpec));
         }

@@ -151,7 +151,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_many_nodes_get_is_collected_until_it_is_due_or_an_urgent_key_is_dirty() {
-        let (cell, began, debounce) = (DirtyCell::new(&Backlog::default()), Instant::now(), Duration::from_millis(5));
+        let cell = DirtyCell::new(&Backlog::default());
+        let began = Instant::now();
+        let debounce = Duration::from_millis(5);
         let mark_node = |id| cell.mark(Delay::among(10_000), |dirty| dirty.nodes.extend([NodeId(id)]));
         mark_node(1);
         cell.wait(began, debounce).await;
@@ -169,8 +171,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_backlog_delays_all_but_urgent_changes() {
-        let (backlog, debounce) = (Backlog::default(), Duration::from_millis(5));
-        let mut cells = Vec::from_iter((0..400).map(|_| DirtyCell::new(&backlog)));
+        let backlog = Backlog::default();
+        let debounce = Duration::from_millis(5);
+        let mut cells: Vec<_> = (0..400).map(|_| DirtyCell::new(&backlog)).collect();
         cells.iter().for_each(|cell| cell.mark(Delay::among(1), |dirty| dirty.cluster = true));
         cells[1].mark(Delay::Urgent, |dirty| dirty.volumes = true);
         let wait = async |cell: &DirtyCell| {
@@ -179,7 +182,7 @@ mod tests {
             began.elapsed()
         };
         assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(1), debounce]);
-        let more = Vec::from_iter((400..3000).map(|_| DirtyCell::new(&backlog)));
+        let more: Vec<_> = (400..3000).map(|_| DirtyCell::new(&backlog)).collect();
         more.iter().for_each(|cell| cell.mark(Delay::among(1), |dirty| dirty.cluster = true));
         assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(3), debounce]);
         drop(more);

@@ -118,7 +118,8 @@ impl Comparison<'_> {
         (old, before): (Version<'_>, &BTreeSet<NetworkId>),
         (new, now): (Version<'_>, &BTreeSet<NetworkId>),
     ) -> bool {
-        let (old, new) = (old.filter(|old| old.is_visible(before)), new.filter(|new| new.is_visible(now)));
+        let old = old.filter(|old| old.is_visible(before));
+        let new = new.filter(|new| new.is_visible(now));
         self.replace_peer(old.and_then(|old| old.peer.as_ref()), new.and_then(|new| new.peer.as_ref()));
         if let Some(old) = old.filter(|old| new.is_none_or(|new| new.view.task != old.view.task)) {
             self.out.encoded.push(encode_change(&AssignmentChange::RemoveEndpoint(old.view.task)));
@@ -150,7 +151,7 @@ impl Comparison<'_> {
             if *reasons.get() == 0 {
                 reasons.remove();
                 // Otherwise a newer version has replaced it.
-                if !added.get_or_insert_with(|| BTreeSet::from_iter(&self.added)).contains(&node) {
+                if !added.get_or_insert_with(|| self.added.iter().collect::<BTreeSet<_>>()).contains(&node) {
                     self.out.encoded.push(encode_change(&AssignmentChange::RemovePeer(node)));
                 }
             }
@@ -167,7 +168,8 @@ fn pairs(
     mut visit: impl FnMut(Version<'_>, Version<'_>),
 ) {
     let none = Endpoints::default();
-    let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+    let old = old.unwrap_or(&none);
+    let new = new.unwrap_or(&none);
     if old.networks().chain(new.networks()).any(|network| toggled.contains(network)) {
         old.by_handle.iter().for_each(|(handle, old)| visit(Some(old), new.by_handle.get(handle)));
         let added = new.by_handle.iter().filter(|(handle, _)| !old.by_handle.contains_key(*handle));

@@ -35,7 +35,8 @@ impl SentGateway {
         if !may_differ && dirty.gateway_documents.is_empty() {
             return Vec::new();
         }
-        let (mut out, settings) = (Vec::new(), view.gateway_of(node).map(Arc::new));
+        let mut out = Vec::new();
+        let settings = view.gateway_of(node).map(Arc::new);
         let is_whole = dirty.all || dirty.nodes.contains(&node) || (settings.is_some() && self.settings.is_none());
         if settings != self.settings {
             out.push(settings.clone().map_or(GatewayChange::Unset, GatewayChange::Set));
@@ -44,7 +45,8 @@ impl SentGateway {
             }
             self.settings = settings;
         }
-        let (mut services, mut documents) = (dirty.services.clone(), dirty.gateway_documents.clone());
+        let mut services = dirty.services.clone();
+        let mut documents = dirty.gateway_documents.clone();
         if is_whole {
             services.extend(directory.common.iter().chain(self.services.keys()).chain(&self.measured));
             documents.extend(
@@ -68,16 +70,22 @@ impl SentGateway {
         let needs_usage =
             |service: &Arc<Service>| Autoscale::of(&service.spec).is_some_and(|a| a.cpu.or(a.memory).is_some());
         if service.as_ref().is_some_and(needs_usage) {
-            out.extend(self.measured.insert(id).then_some(GatewayChange::Measure(id)));
+            if self.measured.insert(id) {
+                out.push(GatewayChange::Measure(id));
+            }
         } else {
-            out.extend(self.measured.remove(&id).then_some(GatewayChange::StopMeasuring(id)));
+            if self.measured.remove(&id) {
+                out.push(GatewayChange::StopMeasuring(id));
+            }
         }
         match service.filter(|_| self.settings.is_some()).and_then(|service| view.routed(&service)) {
             Some(routed) => {
                 let mut hasher = DefaultHasher::new();
                 wire::RoutedService::from(&routed).encode_to_vec().hash(&mut hasher);
                 let is_new = self.services.insert(id, hasher.finish()) != Some(hasher.finish());
-                out.extend(is_new.then(|| GatewayChange::PutService(Arc::new(routed))));
+                if is_new {
+                    out.push(GatewayChange::PutService(Arc::new(routed)));
+                }
             }
             None => out.extend(self.services.remove(&id).map(|_| GatewayChange::RemoveService(id))),
         }

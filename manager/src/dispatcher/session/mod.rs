@@ -189,7 +189,8 @@ impl AgentSession {
     /// The node's record, once the directory has it and everything that the store has now. The record of a node that
     /// has just joined may not have been applied here yet.
     async fn wait_for_node(&self) -> Option<Arc<Node>> {
-        let (mut published, index) = (self.serving.published.subscribe(), self.serving.store.view().index());
+        let mut published = self.serving.published.subscribe();
+        let index = self.serving.store.view().index();
         let find = async {
             published.wait_for(|published| *published >= index).await.ok()?;
             loop {
@@ -240,7 +241,8 @@ impl AgentSession {
 
     /// `at` is the node's clock in a heartbeat.
     fn problems(&self, at: Timestamp, detour: Option<Instant>) -> Vec<NodeProblem> {
-        let (node, now) = (self.peer.node, Instant::now());
+        let node = self.peer.node;
+        let now = Instant::now();
         let mut found = observed::problems(at, self.serving.wall_clock(), self.serving.copy_of(node));
         let troubles = self.serving.troubles.lock();
         let refused = if node == self.serving.managers.own() { troubles.of_refused(now) } else { Vec::new() };
@@ -249,7 +251,8 @@ impl AgentSession {
     }
 
     fn receive_statuses(&self, reports: Vec<StatusReport>, observe: &watch::Sender<Observed>) {
-        let (view, node) = (self.serving.store.view(), self.peer.node);
+        let view = self.serving.store.view();
+        let node = self.peer.node;
         for report in reports {
             match status::accept(&*view, node, &report) {
                 Ok(update) => self.serving.queue_status(update),
@@ -296,11 +299,12 @@ impl AgentSession {
     fn add_observed(&self, description: &mut NodeDescription, observed: &Observed) {
         let view = self.serving.store.view();
         let may_serve = |task: &TaskId| view.task(*task).is_some_and(|task| task.desired <= TaskState::Running);
-        let unready = Vec::from_iter(observed.unready.iter().copied().filter(may_serve));
+        let unready: Vec<_> = observed.unready.iter().copied().filter(may_serve).collect();
         if description.health.is_some() || !observed.problems.is_empty() || !unready.is_empty() {
             let health = description.health.get_or_insert_default();
             health.problems.extend(observed.problems.iter().cloned());
-            (health.unready, health.host_answers) = (unready, false);
+            health.unready = unready;
+            health.host_answers = false;
         }
     }
 
@@ -381,7 +385,8 @@ impl AgentSession {
 impl AgentSession {
     /// How much longer than for a silent node a task waits for the requests that a gateway has on it.
     fn time_for_requests(&self, task: TaskId) -> Duration {
-        let (view, is_busy) = (self.serving.store.view(), self.serving.router.lock().is_busy(task));
+        let view = self.serving.store.view();
+        let is_busy = self.serving.router.lock().is_busy(task);
         let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
         let routes = service.iter().flat_map(|service| service.routes());
         routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.serving.timing.drain)

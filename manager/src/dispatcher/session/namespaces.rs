@@ -31,7 +31,8 @@ impl SentNamespaces {
         let has_pods = networks.any(|network| network.spec.annotations.labels.contains_key(NETWORK_LABEL));
         let mut before = std::mem::take(&mut self.0);
         for document in view.namespaces() {
-            let (name, version) = (document.namespace(), document.meta.version);
+            let name = document.namespace();
+            let version = document.meta.version;
             let mut sent = before.remove(name);
             if sent != Some(Sent::Version(version)) && (has_pods || sent != Some(Sent::Skipped(version))) {
                 let put = |namespace| AssignmentChange::PutNamespace(Arc::new(namespace));
@@ -84,18 +85,21 @@ mod tests {
         let diff = |sent: &mut SentNamespaces, world: &World| {
             let mut out = Vec::new();
             sent.diff(&*world.view(), &[network].into(), &mut out);
-            Vec::from_iter(out.into_iter().map(|change| match change {
-                AssignmentChange::PutNamespace(namespace) => Arc::unwrap_or_clone(namespace),
-                other => panic!("{other:?}"),
-            }))
+            out.into_iter()
+                .map(|change| match change {
+                    AssignmentChange::PutNamespace(namespace) => Arc::unwrap_or_clone(namespace),
+                    other => panic!("{other:?}"),
+                })
+                .collect::<Vec<_>>()
         };
-        let (mut old, mut new) = (SentNamespaces::default(), SentNamespaces::default());
+        let mut old = SentNamespaces::default();
+        let mut new = SentNamespaces::default();
         let sound = diff(&mut old, &world).remove(1);
 
         world.put_document(&Namespace::path("shop"), SecretData(r#"{"format":2}"#.into()));
         assert_eq!(diff(&mut old, &world), []);
         let Namespace { workloads, policies, .. } = diff(&mut new, &world).remove(1);
-        assert_eq!(Vec::from_iter(workloads.iter().map(|workload| &*workload.service)), ["shop_db"]);
+        assert_eq!(workloads.iter().map(|workload| &*workload.service).collect::<Vec<_>>(), ["shop_db"]);
         assert!(policies[0].pods.is_empty());
         assert_eq!((&policies[0].ingress, &policies[0].egress), (&Some(vec![]), &Some(vec![])));
         assert_eq!(diff(&mut new, &world), []);

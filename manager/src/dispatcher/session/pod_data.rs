@@ -71,7 +71,9 @@ impl SentData {
         let mut needed = BTreeSet::new();
         for (task, needs) in self.used.values() {
             needed.extend(needs.documents.iter().cloned().map(Source::Document));
-            needed.extend(needs.identity.then_some(Source::Identity(*task)));
+            if needs.identity {
+                needed.push(Source::Identity(*task));
+            }
         }
         let unused = self.sent.extract_if(.., |source, _| !needed.contains(source));
         out.extend(unused.map(|(source, _)| AssignmentChange::RemoveFile(source.id())));
@@ -137,7 +139,9 @@ mod tests {
 
     #[test]
     fn values_that_cannot_be_read_are_sent_neither_as_empty_nor_as_missing() {
-        let (mut world, mut sent, path) = (World::new(), SentData::default(), "configmaps/shop/settings");
+        let mut world = World::new();
+        let mut sent = SentData::default();
+        let path = "configmaps/shop/settings";
         sent.used_by(0, Some((TaskId(1), Arc::new(Needs { documents: [path.into()].into(), identity: false }))));
         for (content, changes) in [("{", 0), (r#"{"data":{"a":"1"}}"#, 1), (r#"{"data":[]}"#, 0), ("{}", 1)] {
             world.put_document(path, SecretData(content.into()));

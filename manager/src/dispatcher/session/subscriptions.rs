@@ -50,9 +50,13 @@ impl Subscriptions {
         } else {
             for &id in &dirty.services {
                 if directory.view.service(id).is_some_and(|service| derive::is_visible(&service, &self.networks)) {
-                    changes.added.extend(self.services.insert(id).then_some(Topic::of_service(id)));
+                    if self.services.insert(id) {
+                        changes.added.push(Topic::of_service(id));
+                    }
                 } else {
-                    changes.removed.extend(self.services.remove(&id).then_some(Topic::of_service(id)));
+                    if self.services.remove(&id) {
+                        changes.removed.push(Topic::of_service(id));
+                    }
                 }
             }
         }

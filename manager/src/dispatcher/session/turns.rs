@@ -41,10 +41,12 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_between_steps_and_a_session_that_gets_orders_overtakes_the_rest() {
-        let (turns, (stepped, mut steps)) = (Arc::new(Turns::new(1)), mpsc::channel(1000));
-        let cells = Vec::from_iter((0..1000).map(|_| Arc::new(DirtyCell::new(&Backlog::default()))));
+        let turns = Arc::new(Turns::new(1));
+        let (stepped, mut steps) = mpsc::channel(1000);
+        let cells: Vec<_> = (0..1000).map(|_| Arc::new(DirtyCell::new(&Backlog::default()))).collect();
         for (number, cell) in cells.iter().cloned().enumerate() {
-            let (turns, stepped) = (Arc::clone(&turns), stepped.clone());
+            let turns = Arc::clone(&turns);
+            let stepped = stepped.clone();
             cell.mark(Delay::Urgent, |dirty| dirty.cluster = true);
             tokio::spawn(async move {
                 turns.wait(&cell).await;
@@ -62,6 +64,6 @@ mod tests {
         let place = order.iter().position(|number| *number == 999).unwrap();
         assert!((100..200).contains(&place), "{place}");
         order.remove(place);
-        assert_eq!(order, Vec::from_iter(0..999));
+        assert_eq!(order, (0..999).collect::<Vec<_>>());
     }
 }

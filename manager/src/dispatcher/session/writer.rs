@@ -50,7 +50,8 @@ impl Trust {
     /// Whether the node must be asked to renew its certificate.
     fn needs_renewal(&mut self, cluster: &Cluster, node: &Node) -> bool {
         if self.cluster_version != cluster.meta.version {
-            (self.cluster_version, self.wanted) = (cluster.meta.version, trust::wanted(cluster));
+            self.cluster_version = cluster.meta.version;
+            self.wanted = trust::wanted(cluster);
         }
         // A node that reports no trust has not renewed its certificate since the rotation began.
         let differs = match &node.description.trust {
@@ -92,7 +93,8 @@ impl<'a> Writer<'a> {
         outbound: &mut dyn Outbound,
         cell: &Arc<DirtyCell>,
     ) -> Result<(), Ended> {
-        let (serving, node) = (&self.session.serving, self.session.peer.node);
+        let serving = &self.session.serving;
+        let node = self.session.peer.node;
         let session = (node, self.session.id);
         serving.turns.wait(cell).await;
         self.last_step = Instant::now();
@@ -184,7 +186,8 @@ impl<'a> Writer<'a> {
 
     /// Informs the node when all others know its next WireGuard key.
     async fn send_known_key(&mut self, outbound: &mut dyn Outbound, view: &dyn ClusterView) -> Result<(), Ended> {
-        let (serving, id) = (&self.session.serving, self.session.peer.node);
+        let serving = &self.session.serving;
+        let id = self.session.peer.node;
         let own = view.node(id).and_then(|node| node.description.wireguard.clone());
         let Some(next) = own.and_then(|own| own.next).filter(|next| self.key_known.as_ref() != Some(next)) else {
             return Ok(());

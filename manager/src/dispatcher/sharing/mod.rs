@@ -106,10 +106,14 @@ impl Serving {
     /// Its nodes look for another manager.
     fn lose(&self, manager: NodeId) {
         let difference = self.router.lock().others.lose(manager);
-        let nodes = Vec::from_iter(difference.removed.iter().filter_map(|fact| match fact {
-            Fact::Session(node, _) => Some(*node),
-            _ => None,
-        }));
+        let nodes: Vec<_> = difference
+            .removed
+            .iter()
+            .filter_map(|fact| match fact {
+                Fact::Session(node, _) => Some(*node),
+                _ => None,
+            })
+            .collect();
         if !nodes.is_empty() {
             tracing::info!(node.id = %manager, sessions = nodes.len(), "a manager no longer reports on its sessions");
             self.expect_return(nodes);
@@ -141,14 +145,17 @@ impl Serving {
     /// The next report for `caller`, which has the one with the number `last`. `None` if the sessions have ended.
     pub(super) async fn report(&self, caller: NodeId, last: u64, leads: bool) -> Option<Report> {
         let before = self.sharing.lock().sent.get(&caller).filter(|sent| sent.number == last).cloned();
-        let (began, is_complete, before) = (Instant::now(), before.is_none(), before.unwrap_or_default());
+        let began = Instant::now();
+        let is_complete = before.is_none();
+        let before = before.unwrap_or_default();
         loop {
             self.over.run_until_cancelled(sleep(COLLECT)).await?;
             let (directory, facts) = {
                 let router = self.router.lock();
                 (router.directory(), router.facts())
             };
-            let (index, mut difference) = (directory.view.index(), Difference::default());
+            let index = directory.view.index();
+            let mut difference = Difference::default();
             before.facts.iter().zip(&facts).for_each(|(old, new)| difference.extend(old, new));
             let mut sharing = self.sharing.lock();
             // Only a stop waits for the index.
@@ -175,7 +182,8 @@ impl Serving {
             return None;
         }
         rival.or_else(|| {
-            let (to, mut sharing) = (less_loaded?, self.sharing.lock());
+            let to = less_loaded?;
+            let mut sharing = self.sharing.lock();
             let is_recent = sharing.redirected.get(&node).is_some_and(|at| at.elapsed() < REDIRECT_MEMORY);
             (!is_recent).then(|| {
                 sharing.redirected.insert(node, Instant::now());

@@ -33,7 +33,8 @@ impl Others {
     pub fn receive(&mut self, from: &ManagerPeer, report: &Report) -> Difference {
         let new = || Other { address: from.address, index: 0, facts: Facts::default(), sessions: 0 };
         let other = self.managers.entry(from.node).or_insert_with(new);
-        (other.address, other.index) = (from.address, report.index);
+        other.address = from.address;
+        other.index = report.index;
         let before = other.facts.clone();
         if report.is_complete {
             other.facts = report.facts.added.iter().copied().collect();

@@ -57,7 +57,8 @@ fn encode(fact: Fact) -> wire::Fact {
 }
 
 fn decode(fact: &wire::Fact) -> Option<Fact> {
-    let (first, second) = (id_of(&fact.first)?, &fact.second[..]);
+    let first = id_of(&fact.first)?;
+    let second = &fact.second[..];
     let number = || Some(u64::from_be_bytes(second.try_into().ok()?));
     Some(match fact.kind() {
         Kind::Session => Fact::Session(NodeId(first), number()?),

@@ -58,7 +58,8 @@ impl Relay {
 impl Vitals for Relay {
     async fn vitals(&self, tasks: &[TaskId]) -> BTreeMap<TaskId, TaskVitals> {
         let view = self.dispatcher.store.view();
-        let (mut found, mut elsewhere) = (BTreeMap::new(), BTreeMap::<SocketAddr, Vec<TaskId>>::new());
+        let mut found = BTreeMap::new();
+        let mut elsewhere = BTreeMap::<SocketAddr, Vec<TaskId>>::new();
         for &task in tasks {
             let Some(node) = view.task(task).and_then(|task| task.node) else { continue };
             match self.dispatcher.manager_of(node) {

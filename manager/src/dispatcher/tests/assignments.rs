@@ -43,7 +43,8 @@ async fn a_routing_mesh_created_by_the_operator_is_sent_to_nodes_without_tasks()
     state.apply(&agent.set().await);
     assert_eq!(state.view.ingress(), None);
     let mut mesh = network(4);
-    (mesh.spec.ingress, mesh.vni) = (true, Some(INGRESS_VNI));
+    mesh.spec.ingress = true;
+    mesh.vni = Some(INGRESS_VNI);
     mesh.spec.driver.options.insert("encrypted".into(), "false".into());
     w.store.put_network(mesh);
     state.apply(&agent.set().await);
@@ -153,7 +154,10 @@ async fn every_node_receives_published_services_and_the_endpoints_of_their_tasks
     assert_eq!(state.view.services[&ServiceId(5)].ports[0].published, Some(8080));
     w.store.put_task(task(1, 5, 2, &[]));
     let mesh: std::net::IpAddr = "100.64.2.5".parse().unwrap();
-    w.store.change_task(1, |task| (task.state, task.mesh) = (TaskState::Running, Some(mesh)));
+    w.store.change_task(1, |task| {
+        task.state = TaskState::Running;
+        task.mesh = Some(mesh);
+    });
     state.apply(&agent.set().await);
     assert_eq!(state.view.endpoints[&TaskId(1001)].mesh, Some(mesh));
     w.store.remove_service(ServiceId(5));

@@ -33,7 +33,8 @@ impl Cluster {
         // One entry, since the store keeps a copy of each version.
         store.entry(|view| {
             for number in 1..=nodes {
-                let (id, group) = (u128::from(number), u128::from(number.div_ceil(GROUP)));
+                let id = u128::from(number);
+                let group = u128::from(number.div_ceil(GROUP));
                 view.nodes.insert(NodeId(id), Arc::new(Node { manager: manager.filter(|_| id == 1), ..node(id) }));
                 view.networks.insert(network(group).id, Arc::new(network(group)));
                 view.tasks.insert(number, TaskFacts { state: TaskState::Running, ..task(number, group, id, &[group]) });
@@ -55,7 +56,7 @@ impl Cluster {
         let reads = self.store.read().reads;
         reads.store(0, Ordering::Relaxed);
         self.leader.route(false);
-        let sets = Vec::from_iter(self.sessions.iter_mut().filter_map(|session| self.leader.step(session)));
+        let sets: Vec<_> = self.sessions.iter_mut().filter_map(|session| self.leader.step(session)).collect();
         let parts = sets.iter().flat_map(|set| into_messages(&ManagerMessage::Assignments(set.clone())));
         let bytes = parts.map(|part| part.encoded_len()).sum();
         Cost { messages: sets.len(), bytes, objects_read: reads.load(Ordering::Relaxed) }
@@ -76,7 +77,8 @@ impl Cluster {
 
 #[test]
 fn a_task_a_service_and_a_node_cost_the_same_among_100_and_1000_nodes() {
-    let ([task, service, node], large) = (Cluster::costs(100), Cluster::costs(1000));
+    let [task, service, node] = Cluster::costs(100);
+    let large = Cluster::costs(1000);
     assert_eq!([task, service], large[..2]);
     assert_eq!([task.messages, service.messages], [GROUP as usize; 2]);
     // In a full mesh each node gets the new peer, and beyond that size only the manager.

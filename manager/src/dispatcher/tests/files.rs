@@ -33,7 +33,8 @@ async fn a_node_has_a_secret_from_the_first_task_that_uses_it_to_the_last() {
     let w = World::new().await;
     put_file(&w.store, 7, content("hush"));
     w.store.put_service(with_secrets(5, &[7]));
-    let (mut one, mut state) = (w.agent(1).await, AgentState::default());
+    let mut one = w.agent(1).await;
+    let mut state = AgentState::default();
     state.apply(&one.set().await);
     assert!(state.files.is_empty());
     for handle in [1, 2] {
@@ -55,8 +56,10 @@ async fn a_node_whose_tasks_do_not_use_a_secret_is_never_sent_it() {
     put_file(&w.store, 7, content("hush"));
     w.store.put_service(with_secrets(5, &[7]));
     w.store.put_service(with_secrets(6, &[]));
-    let (mut one, mut two) = (w.agent(1).await, w.agent(2).await);
-    let (mut state_one, mut state_two) = (AgentState::default(), AgentState::default());
+    let mut one = w.agent(1).await;
+    let mut two = w.agent(2).await;
+    let mut state_one = AgentState::default();
+    let mut state_two = AgentState::default();
     w.store.put_task(task(1, 5, 1, &[]));
     w.store.put_task(task(2, 6, 2, &[]));
     while state_one.files.is_empty() || state_one.tasks.is_empty() {
@@ -76,7 +79,8 @@ async fn a_removed_secret_is_sent_as_removed() {
     let w = World::new().await;
     w.store.put_service(with_secrets(5, &[7]));
     w.store.put_task(task(1, 5, 1, &[]));
-    let (mut one, mut state) = (w.agent(1).await, AgentState::default());
+    let mut one = w.agent(1).await;
+    let mut state = AgentState::default();
     state.apply(&one.set().await);
     assert_eq!(state.files, [(S, None)].into());
 }
@@ -89,7 +93,9 @@ async fn much_content_is_split_into_several_sets_after_the_complete_one() {
     ids.iter().for_each(|id| put_file(&w.store, *id, content(&large)));
     w.store.put_service(with_secrets(5, &ids));
     w.store.put_task(task(1, 5, 1, &[]));
-    let (mut one, mut state, mut sets) = (w.agent(1).await, AgentState::default(), 0);
+    let mut one = w.agent(1).await;
+    let mut state = AgentState::default();
+    let mut sets = 0;
     while state.files.len() < ids.len() {
         let set = one.set().await;
         assert_eq!(set.complete, sets == 0);

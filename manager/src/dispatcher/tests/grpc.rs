@@ -48,7 +48,9 @@ impl Cluster {
         let id = ClusterId::random(&mut rng);
         let root = create_root(id, START).unwrap();
         let signer = Signer::new(id, &root).unwrap();
-        let (net, store, stop) = (MemoryNet::default(), FakeStore::new(), CancellationToken::new());
+        let net = MemoryNet::default();
+        let store = FakeStore::new();
+        let stop = CancellationToken::new();
         let addresses: [SocketAddr; 2] = ["10.0.0.101:2377".parse().unwrap(), "10.0.0.102:2377".parse().unwrap()];
         let make = |n: usize, leadership| {
             let connector =
@@ -118,7 +120,8 @@ fn manager(
         .with(RelayService(dispatcher.clone()).into_server());
     let server = Server::new(services, connector.live().clone(), Arc::new(StoredRoles(store.clone())));
     tokio::spawn(server.run(net.listen(address), stop.clone()));
-    let (run, until) = (dispatcher.clone(), stop.clone());
+    let run = dispatcher.clone();
+    let until = stop.clone();
     tokio::spawn(async move { run.run(until).await });
     (Manager { address, streams, relay, _leadership: leadership }, dispatcher)
 }
@@ -311,7 +314,8 @@ async fn a_slow_reader_slows_the_writer_down() {
 #[tokio::test]
 async fn a_nonce_is_valid_once_and_only_for_its_node() {
     let c = Cluster::new().await;
-    let (worker, other) = (c.worker(), c.worker());
+    let worker = c.worker();
+    let other = c.worker();
     let node = worker.live().identity().node;
     let mut agent = c.session(&worker).await;
     agent.next().await;

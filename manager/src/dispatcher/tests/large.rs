@@ -72,7 +72,10 @@ fn a_node_with_a_task_in_the_routing_mesh_is_a_peer_of_all() {
     cluster.store.put_task(task(6, 7, 6, &[]));
     cluster.settle();
     assert_eq!(cluster.peers(6), [1, 2, 3, 4, 5, 6], "before the first connection can arrive");
-    cluster.store.change_task(6, |task| (task.state, task.mesh) = (TaskState::Running, Some(address(66))));
+    cluster.store.change_task(6, |task| {
+        task.state = TaskState::Running;
+        task.mesh = Some(address(66));
+    });
     cluster.settle();
     assert_eq!(cluster.peers(2), [1, 2, 3, 6]);
 }
@@ -111,7 +114,8 @@ fn a_stop_and_a_key_wait_only_for_the_nodes_that_have_them() {
     cluster.leader.route(false);
     let mut after = |node: usize| {
         cluster.leader.step(&mut cluster.sessions[node - 1]);
-        let (router, view) = (&mut cluster.leader.router, cluster.store.read());
+        let router = &mut cluster.leader.router;
+        let view = cluster.store.read();
         let is_known = router.keys.is_known(NodeId(2), &next, &view, Timestamp(0), Duration::from_secs(9));
         (router.routing.wait(TaskId(1002), NodeId(2), 2), is_known)
     };

@@ -58,10 +58,12 @@ impl World {
     }
 
     fn start(store: Arc<FakeStore>, leadership: Leadership, managers: Arc<FakeManagers>, timing: Timing) -> Self {
-        let (leadership, clock) = (watch::Sender::new(leadership), clocks_at(Timestamp(7)));
+        let leadership = watch::Sender::new(leadership);
+        let clock = clocks_at(Timestamp(7));
         let dispatcher = Arc::new(Dispatcher::new(store.clone(), leadership.subscribe(), managers, timing, clock));
         let stop = CancellationToken::new();
-        let (run, until) = (dispatcher.clone(), stop.clone());
+        let run = dispatcher.clone();
+        let until = stop.clone();
         tokio::spawn(async move { run.run(until).await });
         Self { store, dispatcher, leadership, stop }
     }

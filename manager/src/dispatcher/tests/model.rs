@@ -45,7 +45,8 @@ impl LeaderModel {
     pub fn connect(&mut self, node: u128, state: AgentState) -> SessionModel {
         self.sessions += 1;
         let id = (NodeId(node), self.sessions);
-        let positions = Vec::from_iter(state.positions.iter().map(|(&service, &digest)| Position { service, digest }));
+        let positions: Vec<_> =
+            state.positions.iter().map(|(&service, &digest)| Position { service, digest }).collect();
         SessionModel {
             id,
             cell: self.router.insert(id),

@@ -98,7 +98,8 @@ fn apply(store: &FakeStore, step: &Step) {
                 ..task(handle, service, on, &networks)
             });
             facts.node = (state >= TaskState::Assigned).then_some(NodeId(on));
-            (facts.state, facts.desired) = (state, desired);
+            facts.state = state;
+            facts.desired = desired;
             facts.mesh = (state == TaskState::Running).then(|| address(handle.into()));
             if !store.read().services.contains_key(&facts.service.unwrap()) {
                 return; // Tasks are deleted before their service.
@@ -187,9 +188,10 @@ proptest! {
         }
         leader.route(false);
         leader.step(&mut session);
-        let (state, fresh) = (&session.state, LeaderModel::fresh(&store, full_mesh, 1));
+        let state = &session.state;
+let fresh = LeaderModel::fresh(&store, full_mesh, 1);
         prop_assert_eq!((&state.tasks, &state.view, &state.files), (&fresh.tasks, &fresh.view, &fresh.files));
-        prop_assert_eq!(BTreeMap::from_iter(state.view.endpoints.clone()), expected_endpoints(&store.read()));
+        prop_assert_eq!(state.view.endpoints.clone().into_iter().collect::<BTreeMap<_, _>>(), expected_endpoints(&store.read()));
         for node in state.view.endpoints.values().filter_map(|endpoint| store.read().node(endpoint.node)) {
             prop_assert_eq!(state.view.peers.get(&node.id).cloned(), derive::peer(&node));
         }

@@ -11,7 +11,10 @@ async fn a_node_renews_its_certificate_once_for_each_root() {
     agent.set().await;
     let old = create_root(ClusterId(1), Timestamp(0)).unwrap();
     let rotation = begin_rotation(ClusterId(1), &old, Timestamp(0), &mut rand::rng()).unwrap();
-    w.store.change_cluster(|cluster| (cluster.root_ca, cluster.rotation) = (old, Some(rotation)));
+    w.store.change_cluster(|cluster| {
+        cluster.root_ca = old;
+        cluster.rotation = Some(rotation);
+    });
     let renew = Some(ManagerMessage::RenewCertificate { role: NodeRole::Worker });
     assert_eq!(agent.next().await, renew);
     let cluster = w.store.read().cluster.unwrap();

@@ -46,12 +46,14 @@ fn with_key(id: u8, next: Option<[u8; 32]>) -> NodeDescription {
 
 impl Cluster {
     async fn new() -> Self {
-        let (store, net) = (FakeStore::new(), Arc::<FakeNet>::default());
+        let store = FakeStore::new();
+        let net = Arc::<FakeNet>::default();
         (1..=2).for_each(|id| store.put_node(node(id)));
         store.put_service(service(5, &[], Some(8080)));
         store.put_task(TaskFacts { state: TaskState::Running, mesh: Some(address(66)), ..task(1, 5, 1, &[]) });
         let start = |number: usize| {
-            let (id, membership) = (101 + number as u128, ManagerMembership { raft_id: 1, address: at(number) });
+            let id = 101 + number as u128;
+            let membership = ManagerMembership { raft_id: 1, address: at(number) };
             // Their own agents are left out.
             store.put_node(Node { manager: Some(membership), state: NodeState::Down, ..node(id) });
             let leadership = if number == 0 {
@@ -59,8 +61,8 @@ impl Cluster {
             } else {
                 Leadership::Following { leader: Some(at(0)) }
             };
-            let (others, timing) =
-                (FakeManagers(NodeId(id), net.clone()), Timing { unshared_nodes: 4, ..Timing::default() });
+            let others = FakeManagers(NodeId(id), net.clone());
+            let timing = Timing { unshared_nodes: 4, ..Timing::default() };
             let world = World::start(store.clone(), leadership, Arc::new(others), timing);
             net.dispatchers.lock().insert(at(number), world.dispatcher.clone());
             world
@@ -90,7 +92,8 @@ impl Cluster {
 
 impl Worker {
     fn run(mut agent: FakeAgent) -> Self {
-        let ((see, seen), (acknowledges, mut may)) = (watch::channel(Seen::default()), watch::channel(true));
+        let (see, seen) = watch::channel(Seen::default());
+        let (acknowledges, mut may) = watch::channel(true);
         let to_manager = agent.to_manager.clone().unwrap();
         let sender = to_manager.clone();
         let task = tokio::spawn(async move {
@@ -104,7 +107,8 @@ impl Worker {
                     _ = heartbeat.tick() => drop(sender.send(AgentMessage::Heartbeat { at: Timestamp(7) }).await),
                     _ = may.changed() => {}
                 }
-                let (sets, may) = (see.borrow().sets, *may.borrow());
+                let sets = see.borrow().sets;
+                let may = *may.borrow();
                 if may {
                     let _ = sender.send(AgentMessage::Applied { sets, busy: Vec::new() }).await;
                 }
@@ -154,7 +158,8 @@ impl Seen {
 #[tokio::test(start_paused = true)]
 async fn the_leader_hears_the_nodes_of_followers() {
     let cluster = Cluster::new().await;
-    let (_first, second) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+    let _first = cluster.worker(1, 1).await;
+    let second = cluster.worker(2, 2).await;
     sleep(60 * SECOND).await;
     assert_eq!(cluster.down(), []);
     let last_heartbeat = Instant::now() - SECOND / 10;
@@ -178,7 +183,8 @@ async fn sessions_on_followers_outlast_the_leader() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_is_cut_off_ends_its_sessions_before_their_nodes_are_down() {
     let cluster = Cluster::new().await;
-    let (first, _second) = (cluster.worker(1, 1).await, cluster.worker(2, 1).await);
+    let first = cluster.worker(1, 1).await;
+    let _second = cluster.worker(2, 1).await;
     sleep(60 * SECOND).await;
     let cut = Instant::now();
     *cluster.net.cut_off.lock() = Some(NodeId(102));
@@ -194,7 +200,8 @@ async fn a_follower_that_is_cut_off_ends_its_sessions_before_their_nodes_are_dow
 #[tokio::test(start_paused = true)]
 async fn a_stop_waits_for_the_nodes_of_other_managers() {
     let cluster = Cluster::new().await;
-    let (owner, other) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+    let owner = cluster.worker(1, 1).await;
+    let other = cluster.worker(2, 2).await;
     other.acknowledges.send_replace(false);
     cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
     sleep(2 * SECOND).await;
@@ -207,11 +214,13 @@ async fn a_stop_waits_for_the_nodes_of_other_managers() {
 #[tokio::test(start_paused = true)]
 async fn a_stop_waits_for_the_routes_to_a_task_that_is_not_ready() {
     for state in [TaskState::Starting, TaskState::Running] {
-        let (cluster, mut web) = (Cluster::new().await, service(5, &[], Some(8080)));
+        let cluster = Cluster::new().await;
+        let mut web = service(5, &[], Some(8080));
         web.spec.task.restarts_in_place = true;
         cluster.store.put_service(web);
         cluster.store.change_task(1, |task| task.state = state);
-        let (owner, other) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+        let owner = cluster.worker(1, 1).await;
+        let other = cluster.worker(2, 2).await;
         let report = StatusReport { unready: true, mesh: Some(address(66)), ..status(1, state) };
         owner.send(AgentMessage::Statuses(vec![report])).await;
         assert!(!other.routes_to_task() && other.seen.borrow().state.view.endpoints[&TASK].is_starting);
@@ -229,7 +238,8 @@ async fn a_stop_waits_for_the_routes_to_a_task_that_is_not_ready() {
 #[tokio::test(start_paused = true)]
 async fn a_stop_waits_for_the_nodes_of_a_lost_manager_until_they_have_another() {
     let cluster = Cluster::new().await;
-    let (owner, _other) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+    let owner = cluster.worker(1, 1).await;
+    let _other = cluster.worker(2, 2).await;
     cluster.kill(2).await;
     cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
     sleep(2 * SECOND).await;
@@ -241,7 +251,8 @@ async fn a_stop_waits_for_the_nodes_of_a_lost_manager_until_they_have_another() 
 #[tokio::test(start_paused = true)]
 async fn a_manager_gives_up_a_node_that_has_moved() {
     let cluster = Cluster::new().await;
-    let (owner, former) = (cluster.worker(1, 0).await, cluster.worker(2, 1).await);
+    let owner = cluster.worker(1, 0).await;
+    let former = cluster.worker(2, 1).await;
     former.acknowledges.send_replace(false);
     let _moved = cluster.worker(2, 2).await;
     assert!(!former.has_session());
@@ -269,7 +280,8 @@ async fn a_manager_does_not_retry_the_statuses_of_a_node_that_has_moved() {
 #[tokio::test(start_paused = true)]
 async fn readiness_reaches_the_nodes_of_other_managers() {
     let cluster = Cluster::new().await;
-    let (owner, other) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+    let owner = cluster.worker(1, 1).await;
+    let other = cluster.worker(2, 2).await;
     let report = |unready| {
         AgentMessage::Statuses(vec![StatusReport { unready, mesh: Some(address(66)), ..status(1, TaskState::Running) }])
     };
@@ -284,7 +296,8 @@ async fn readiness_reaches_the_nodes_of_other_managers() {
 #[tokio::test(start_paused = true)]
 async fn a_key_waits_for_the_peers_of_other_managers() {
     let cluster = Cluster::new().await;
-    let (changing, peer) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+    let changing = cluster.worker(1, 1).await;
+    let peer = cluster.worker(2, 2).await;
     peer.send(AgentMessage::Describe(with_key(2, None))).await;
     peer.acknowledges.send_replace(false);
     changing.send(AgentMessage::Describe(with_key(1, Some([9; 32])))).await;
@@ -313,7 +326,7 @@ async fn a_manager_with_too_many_sessions_redirects_a_node_once() {
         cluster.store.put_node(node(id));
         workers.push(cluster.worker(id, 0).await);
     }
-    let redirects = Vec::from_iter(workers.iter().filter_map(|worker| worker.seen.borrow().redirect));
+    let redirects: Vec<_> = workers.iter().filter_map(|worker| worker.seen.borrow().redirect).collect();
     assert_eq!(redirects, [at(1)]);
     assert!(cluster.worker(18, 0).await.has_session(), "it may be unable to reach the other one");
 }
@@ -321,7 +334,8 @@ async fn a_manager_with_too_many_sessions_redirects_a_node_once() {
 #[tokio::test(start_paused = true)]
 async fn the_leader_takes_all_sessions_when_the_cluster_becomes_small() {
     let cluster = Cluster::new().await;
-    let (worker, _other) = (cluster.worker(1, 1).await, cluster.worker(2, 0).await);
+    let worker = cluster.worker(1, 1).await;
+    let _other = cluster.worker(2, 0).await;
     sleep(60 * SECOND).await;
     cluster.store.remove_node(NodeId(2));
     eventually(|| !worker.has_session()).await;

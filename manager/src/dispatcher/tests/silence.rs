@@ -13,7 +13,8 @@ const HEARTBEAT: AgentMessage = AgentMessage::Heartbeat { at: Timestamp(0) };
 
 /// A leader with that many nodes, which have WireGuard keys.
 async fn cluster(nodes: u128) -> (World, Arc<FakeNet>) {
-    let (store, net) = (FakeStore::new(), Arc::<FakeNet>::default());
+    let store = FakeStore::new();
+    let net = Arc::<FakeNet>::default();
     (1..=nodes).for_each(|id| store.put_node(Node { description: described(id), ..node(id) }));
     let managers = Arc::new(FakeManagers(NodeId(100), net.clone()));
     let w = World::start(store, Leadership::Leading { term: 1 }, managers, Timing::default());
@@ -47,7 +48,8 @@ impl World {
 
     /// The tasks to which a new session of the node routes.
     async fn serving(&self, id: u128) -> Vec<u128> {
-        let (mut agent, mut state) = (self.connect(id, NodeRole::Worker), AgentState::default());
+        let mut agent = self.connect(id, NodeRole::Worker);
+        let mut state = AgentState::default();
         agent.send(AgentMessage::Hello(Hello { description: described(id), ..Hello::default() })).await;
         state.apply(&agent.set().await);
         state.view.endpoints.values().filter(|endpoint| endpoint.serving).map(|endpoint| endpoint.task.0).collect()
@@ -119,7 +121,7 @@ async fn nodes_that_fail_together_are_doubted_once_and_end_as_down_although_the_
     join_all(beats).await;
     assert_eq!([1, 2, 3].map(|id| w.state(id)), [NodeState::Down; 3]);
     let doubts = w.node_states().into_iter().filter(|(_, state)| *state == NodeState::Unknown);
-    assert_eq!(Vec::from_iter(doubts.map(|(node, _)| node.0)), [2, 3]);
+    assert_eq!(doubts.map(|(node, _)| node.0).into_iter().collect::<Vec<_>>(), [2, 3]);
 }
 
 #[tokio::test(start_paused = true)]

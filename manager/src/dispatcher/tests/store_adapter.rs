@@ -116,10 +116,12 @@ async fn until(agent: &mut FakeAgent, state: &mut AgentState, done: impl Fn(&Age
 async fn a_task_s_status_and_mesh_address_reach_the_other_nodes() {
     let log = Log::new();
     let (dispatcher, _leadership) = world(&log).await;
-    let (mut one, mut two) = (connect(&dispatcher, 1), connect(&dispatcher, 2));
+    let mut one = connect(&dispatcher, 1);
+    let mut two = connect(&dispatcher, 2);
     one.send(hello(1)).await;
     two.send(hello(2)).await;
-    let (mut state_one, mut state_two) = (AgentState::default(), AgentState::default());
+    let mut state_one = AgentState::default();
+    let mut state_two = AgentState::default();
     let task = log.assigned(1, 1);
     until(&mut one, &mut state_one, |state| state.tasks.contains_key(&task)).await;
     let mesh: std::net::IpAddr = "100.64.1.9".parse().unwrap();
@@ -147,7 +149,8 @@ async fn a_task_s_status_and_mesh_address_reach_the_other_nodes() {
 async fn a_late_status_leaves_the_mesh_address_alone() {
     let log = Log::new();
     let _world = world(&log).await;
-    let (task, store) = (log.assigned(1, 1), StoreAdapter::new(log.store.clone(), log.clone()));
+    let task = log.assigned(1, 1);
+    let store = StoreAdapter::new(log.store.clone(), log.clone());
     let statuses = [
         (TaskState::Running, Some(address(66))),
         (TaskState::Starting, None),
@@ -200,7 +203,8 @@ async fn a_node_without_heartbeats_is_down_in_the_store_and_keeps_its_descriptio
 async fn a_node_whose_record_is_deleted_is_refused_and_has_no_role() {
     let log = Log::new();
     log.commit(Change::create(&node(1)));
-    let (revoked, stop) = (Revoked::default(), CancellationToken::new());
+    let revoked = Revoked::default();
+    let stop = CancellationToken::new();
     let watching = tokio::spawn(refuse_removed(log.store.clone(), revoked.clone(), stop.clone()));
     log.commit(Change::create(&Node { spec: NodeSpec { role: NodeRole::Manager, ..node(2).spec }, ..node(2) }));
     let roles = StoreRoles { store: log.store.clone(), leader: tokio::sync::watch::channel(None).1 };

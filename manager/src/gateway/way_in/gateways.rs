@@ -41,7 +41,7 @@ struct History {
 pub fn candidates(state: &State) -> Vec<Candidate> {
     let allows_private = state.gateway().records.is_some_and(|records| records.private_addresses);
     let able = state.nodes().values().filter(|node| node.can_be_way_in() && orders::settings(state, node).is_some());
-    let mut all = Vec::from_iter(able.map(|node| candidate(node, allows_private)));
+    let mut all: Vec<_> = able.map(|node| candidate(node, allows_private)).into_iter().collect();
     all.sort_by_key(|one| (one.is_down, one.published.as_ref().is_none_or(Vec::is_empty), one.node));
     all.truncate(MAX_PROBED);
     all
@@ -57,7 +57,7 @@ fn candidate(node: &Node, allows_private: bool) -> Candidate {
         Some(label) => label.split(',').take(MAX_ADDRESSES).map(parse).collect(),
         None => own.filter(|address| allows_private || !is_private(*address)).map(|address| vec![address]),
     };
-    let mut probed = Vec::from_iter(own.into_iter().chain(published.iter().flatten().copied()));
+    let mut probed: Vec<_> = own.into_iter().chain(published.iter().flatten().copied()).collect();
     probed.dedup();
     Candidate { node: node.id, probed, published, is_down: node.state == NodeState::Down }
 }
@@ -71,9 +71,9 @@ pub fn for_host(state: &State, host: &str, answering: BTreeSet<IpAddr>) -> BTree
     let homes = |service: &Service| {
         let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
         let nodes = rows.filter(|(_, row)| row.is_running()).filter_map(|(_, row)| state.nodes().lookup(row.node?));
-        Vec::from_iter(nodes.filter(|node| node.state == NodeState::Ready))
+        nodes.filter(|node| node.state == NodeState::Ready).into_iter().collect::<Vec<_>>()
     };
-    let services = Vec::from_iter(state.routes_of(host).into_iter().map(|(_, service)| homes(service)));
+    let services: Vec<_> = state.routes_of(host).into_iter().map(|(_, service)| homes(service)).collect();
     let can_serve = |gateway: &Node| {
         services.iter().all(|homes| homes.is_empty() || homes.iter().any(|home| !is_cut(gateway, home)))
     };
@@ -104,20 +104,23 @@ impl Probes {
         for (one, result) in candidates.iter().zip(results) {
             self.0.entry(one.node).or_default().add(result);
         }
-        let (mut found, mut answering) = (Gateways::default(), Vec::new());
+        let mut found = Gateways::default();
+        let mut answering = Vec::new();
         for one in candidates {
             match self.0.get(&one.node)?.verdict.as_ref()? {
                 Ok(()) => answering.push(one),
                 Err(error) => found.silent.extend([(one.node.to_string(), error.clone())]),
             }
-            found.unaddressed.extend(one.published.is_none().then(|| one.node.to_string()));
+            if one.published.is_none() {
+                found.unaddressed.push(one.node.to_string());
+            }
         }
         found.answering = answering.iter().map(|one| one.node.to_string()).collect();
         for is_ipv4 in [true, false] {
             let of = |is_down: bool| {
                 let nodes = answering.iter().filter(|one| one.is_down == is_down);
                 let all = nodes.flat_map(|one| one.published.iter().flatten().copied());
-                Vec::from_iter(all.filter(|address| address.is_ipv4() == is_ipv4).take(MAX_ADDRESSES))
+                all.filter(|address| address.is_ipv4() == is_ipv4).take(MAX_ADDRESSES).into_iter().collect::<Vec<_>>()
             };
             // A gateway without its daemon does not learn of new tasks, so it is only the last resort.
             let current = of(false);

@@ -82,14 +82,16 @@ impl Keeper {
                 tokio::join!(self.probe_all(&mut probes), tokio::time::sleep(PROBE_INTERVAL));
             }
         };
-        let (store, clock) = (Arc::clone(&self.store), Arc::clone(&self.clock));
+        let store = Arc::clone(&self.store);
+        let clock = Arc::clone(&self.clock);
         tokio::join!(probing, reconcile::drive(Hosts(Arc::clone(self)), store, clock, stop));
     }
 
     /// Returns whether the store has the verdict. An unreadable document is a finding, here and below.
     async fn probe_all(&self, probes: &mut Probes) -> bool {
         let state = self.store.view();
-        let (candidates, settings) = (gateways::candidates(&state), state.gateway());
+        let candidates = gateways::candidates(&state);
+        let settings = state.gateway();
         let results = join_all(candidates.iter().map(|one| self.probe(one, &settings))).await;
         let Some(gateways) = probes.judge(&candidates, results) else { return false };
         let state = self.store.view();
@@ -107,8 +109,10 @@ impl Keeper {
 
     /// Returns when to look at the host again.
     async fn advance(&self, state: &State, host: &str, now: Timestamp) -> Option<Timestamp> {
-        let (path, settings) = (Kind::HostRecords.path("", host), state.gateway());
-        let (ttl_seconds, dns) = (settings.records?.ttl_seconds, settings.dns.as_ref()?);
+        let path = Kind::HostRecords.path("", host);
+        let settings = state.gateway();
+        let ttl_seconds = settings.records?.ttl_seconds;
+        let dns = settings.dns.as_ref()?;
         let (Ok(stored), Ok(way_in)) = (read::<HostRecords>(state, &path), read::<WayIn>(state, &WayIn::path())) else {
             return None;
         };
@@ -153,7 +157,8 @@ impl Keeper {
         if next != stored && !self.propose(put(state, path, &next)).await {
             return Some(now.after(RETRY));
         }
-        let (goal, until) = (Goal { adopts: next.adopts, ..goal }, now.after(pause));
+        let goal = Goal { adopts: next.adopts, ..goal };
+        let until = now.after(pause);
         self.pauses().insert(host.to_owned(), Pause { goal, dns: dns.clone(), until });
         Some(until)
     }
@@ -197,7 +202,7 @@ impl Reconciler for Hosts {
     fn keys(&self, state: &State) -> Vec<String> {
         let recorded =
             state.documents().named_with_prefix(Kind::HostRecords.resource()).map(|document| document.name());
-        BTreeSet::from_iter(state.routed_hosts().chain(recorded)).into_iter().map(str::to_owned).collect()
+        state.routed_hosts().chain(recorded).collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
     }
 
     /// A host that has lost its routes, or whose tunnels are open again, waits for the next sweep.
@@ -214,7 +219,9 @@ impl Reconciler for Hosts {
                 if Kind::of(document) == Some(Kind::WayIn) {
                     return self.keys(state);
                 }
-                hosts.extend((Kind::of(document) == Some(Kind::HostRecords)).then(|| document.name().to_owned()));
+                if Kind::of(document) == Some(Kind::HostRecords) {
+                    hosts.push(document.name().to_owned());
+                }
             } else if object.kind == store::Kind::Service
                 && let Some(service) = state.services().at(object.handle)
             {
@@ -225,7 +232,8 @@ impl Reconciler for Hosts {
     }
 
     fn start(&mut self, state: Arc<State>, hosts: &[String], now: Timestamp) -> Round<String> {
-        let (keeper, hosts) = (Arc::clone(&self.0), hosts.to_vec());
+        let keeper = Arc::clone(&self.0);
+        let hosts = hosts.to_vec();
         Box::pin(async move {
             let mut again = Vec::new();
             for host in hosts {

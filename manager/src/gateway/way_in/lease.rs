@@ -45,7 +45,9 @@ impl Lease {
         let may_have =
             self.holder.as_ref().map_or(claim.is_fit, |holder| holder == claim.node && (claim.is_fit || !is_contested));
         if claim.can_hold && may_have {
-            (self.holder, self.granted_at, self.grant) = (Some(claim.node.to_owned()), now, Some(grant));
+            self.holder = Some(claim.node.to_owned());
+            self.granted_at = now;
+            self.grant = Some(grant);
         } else if claim.can_hold && claim.is_fit {
             self.contested_at = Some(now);
         }

@@ -45,7 +45,7 @@ pub fn goal(stored: &HostRecords, addresses: BTreeSet<IpAddr>, ttl_seconds: u32,
 /// # Errors
 /// Why the records are not this cluster's.
 pub fn plan(cluster: &str, goal: &Goal, stored: &HostRecords, found: &Records) -> Result<Option<Update>, Obstacle> {
-    let others = BTreeSet::from_iter(found.owners.iter().filter(|owner| *owner != cluster).cloned());
+    let others: BTreeSet<_> = found.owners.iter().filter(|owner| *owner != cluster).cloned().collect();
     let is_own = found.owners.contains(cluster) && others.is_empty() && found.alias.is_none();
     let seen = found.addresses.clone();
     if goal.addresses.is_empty() {

@@ -31,7 +31,7 @@ fn goal(last: &[u8], adopts: bool) -> Goal {
 /// One round of probes of the nodes 1 and 2.
 fn judge(probes: &mut Probes, answers: [bool; 2], down: Option<u8>) -> Option<BTreeSet<IpAddr>> {
     let candidate = |last: u8| {
-        let own = Vec::from_iter(addresses(&[last]));
+        let own: Vec<_> = addresses(&[last]).into_iter().collect();
         Candidate { node: NodeId(last.into()), probed: own.clone(), published: Some(own), is_down: down == Some(last) }
     };
     let results = answers.map(|answers| if answers { Ok(()) } else { Err("silent".to_owned()) });
@@ -73,7 +73,7 @@ fn private_addresses_need_consent_and_drained_nodes_are_left_out() {
     let records = Some(RecordSettings { private_addresses: true, ..RecordSettings::default() });
     world.update_cluster(|cluster| cluster.gateway = Some(GatewaySettings { records, ..GatewaySettings::default() }));
     assert_eq!(published(&world), Some(Some(vec![private])));
-    let both = Vec::from_iter(addresses(&[1, 2]));
+    let both: Vec<_> = addresses(&[1, 2]).into_iter().collect();
     for (label, expected) in [("192.0.2.1, 192.0.2.2", Some(both)), ("none", Some(Vec::new())), ("what", None)] {
         world.update_node(id, |node| {
             drop(node.spec.annotations.labels.insert(PUBLIC_ADDRESS_LABEL.into(), label.into()))
@@ -94,12 +94,14 @@ fn a_host_loses_the_gateways_that_cannot_reach_its_tasks() {
     let home = world.running(shop)[0].node.unwrap();
     let state = world.view();
     let others = state.nodes().values().filter(|node| node.manager.is_none() && node.id != home).map(|node| node.id);
-    let nodes = Vec::from_iter([home].into_iter().chain(others));
+    let nodes: Vec<_> = [home].into_iter().chain(others).collect();
     for (id, last) in nodes.iter().zip(1..) {
-        world.update_node(*id, |node| node.description.data_path = Vec::from_iter(addresses(&[last])));
+        world.update_node(*id, |node| node.description.data_path = addresses(&[last]).into_iter().collect::<Vec<_>>());
     }
     world.update_node(nodes[1], |node| {
-        let (check, seen, advice) = (TUNNEL.into(), String::new(), String::new());
+        let check = TUNNEL.into();
+        let seen = String::new();
+        let advice = String::new();
         let problem = NodeProblem { check, failed: true, seen, advice, peers: vec![home] };
         node.description.health.get_or_insert_default().problems.push(problem);
     });
@@ -132,7 +134,8 @@ fn only_free_own_and_adopted_names_are_written() {
 
 #[test]
 fn only_own_records_are_removed_and_only_long_after_their_route() {
-    let (start, routed) = (Timestamp(1), HostRecords { addresses: addresses(&[1]), ..HostRecords::default() });
+    let start = Timestamp(1);
+    let routed = HostRecords { addresses: addresses(&[1]), ..HostRecords::default() };
     assert_eq!(records::goal(&routed, addresses(&[]), 15, start), None, "no gateway answers");
     let unrouted = HostRecords { unrouted_since: Some(start), ..routed };
     assert_eq!(records::goal(&unrouted, addresses(&[2]), 15, start), Some(goal(&[2], false)));
@@ -143,7 +146,8 @@ fn only_own_records_are_removed_and_only_long_after_their_route() {
 
 #[test]
 fn an_adoption_outlasts_a_failing_provider_and_counts_once() {
-    let (now, stored) = (Timestamp(1), HostRecords { adopts: true, ..HostRecords::default() });
+    let now = Timestamp(1);
+    let stored = HostRecords { adopts: true, ..HostRecords::default() };
     let adopts = |result| records::conclude(&stored, &goal(&[1], true), result, now).0.adopts;
     assert_eq!([Err(Obstacle::Provider { error: "away".into(), since: now }), Ok(())].map(adopts), [true, false]);
 }
@@ -170,7 +174,8 @@ fn another_node_waits_for_the_end_of_the_lease_also_under_a_new_leader() {
 #[test]
 fn an_unfit_holder_yields_only_to_a_fit_node_and_only_by_its_last_grant() {
     let now = Instant::now();
-    let (mut lease, unfit) = (Lease::new(1, None, now), |released| Claim { is_fit: false, released, ..fit("a") });
+    let mut lease = Lease::new(1, None, now);
+    let unfit = |released| Claim { is_fit: false, released, ..fit("a") };
     assert!(lease.claim(&fit("a"), 1, now) && lease.claim(&unfit(None), 2, now));
     assert!(!lease.claim(&fit("b"), 3, now));
     assert!(!lease.claim(&unfit(Some(1)), 4, now) && !lease.claim(&fit("b"), 5, now));

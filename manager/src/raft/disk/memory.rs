@@ -285,7 +285,9 @@ mod tests {
 
     #[test]
     fn data_that_was_not_flushed_may_survive_partly() {
-        let (mut whole, mut lost, mut torn) = (0, 0, 0);
+        let mut whole = 0;
+        let mut lost = 0;
+        let mut torn = 0;
         for seed in 0..200 {
             let disk = Memory::default();
             let mut file = disk.create("a").unwrap();

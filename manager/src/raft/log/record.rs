@@ -237,7 +237,8 @@ fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
 }
 
 fn get_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
-    let (term, voted_for) = (get_u64(bytes)?, get_u64(bytes)?);
+    let term = get_u64(bytes)?;
+    let voted_for = get_u64(bytes)?;
     let committed = take(bytes, 1)?[0] != 0;
     Ok(super::super::types::vote(term, voted_for, committed))
 }

@@ -196,7 +196,9 @@ fn read_segment(
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, 0).map_err(io)?;
 
-    let (mut at, mut last_batch, mut last_index) = (0, 0, None);
+    let mut at = 0;
+    let mut last_batch = 0;
+    let mut last_index = None;
     while let Some(batch) = record::read_batch(&bytes[at.min(length)..]) {
         if is_first && at == 0 {
             out.next_sequence = batch.sequence;

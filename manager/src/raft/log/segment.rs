@@ -57,7 +57,8 @@ impl SegmentAllocator {
     /// Starts to create segment `number` in a thread. [`SegmentAllocator::take`] returns it.
     pub(super) fn prepare(&mut self, number: u64) -> io::Result<()> {
         if self.in_background && self.ahead.is_none() {
-            let (disk, size) = (Arc::clone(&self.disk), self.sizes.of(number));
+            let disk = Arc::clone(&self.disk);
+            let size = self.sizes.of(number);
             let make = move || fill(&*disk, size);
             self.ahead = Some(std::thread::Builder::new().name("raft-segment".into()).spawn(make)?);
         }

@@ -214,7 +214,8 @@ impl NetVote<TypeConfig> for Link {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let (pending, asked) = (self.links.rivalry().ask(), Instant::now());
+        let pending = self.links.rivalry().ask();
+        let asked = Instant::now();
         let answer =
             self.call(ANSWER, wire::ask_out(&rpc), async |mut client, request| client.pre_vote(request).await).await?;
         let mut answer = wire::answer_in(answer).map_err(|status| refused(&status))?;

@@ -63,7 +63,7 @@ impl Detours {
             Box::pin(async move { Ok(Box::new(call(&self.connector, other, Some(to)).await?) as Box<dyn Stream>) })
         };
         let others = managers.iter().map(|manager| manager.address).filter(|other| *other != to).map(through);
-        let ways = Vec::from_iter(others.chain(index.map(|index| tunnel::connect(&*self.tunnel, index, to).boxed())));
+        let ways: Vec<_> = others.chain(index.map(|index| tunnel::connect(&*self.tunnel, index, to).boxed())).collect();
         if ways.is_empty() {
             return None;
         }
@@ -74,7 +74,8 @@ impl Detours {
 
     /// Ends the connection when the direct way works, so that its user connects again.
     fn until_healed(&self, mut stream: Box<dyn Stream>, to: SocketAddr) -> Box<dyn Stream> {
-        let ((ours, mut theirs), direct) = (tokio::io::duplex(BUFFER), Arc::clone(&self.direct));
+        let (ours, mut theirs) = tokio::io::duplex(BUFFER);
+        let direct = Arc::clone(&self.direct);
         let healed = async move {
             loop {
                 sleep(RECHECK).await;
@@ -84,8 +85,8 @@ impl Detours {
             }
         };
         skep_io::task::spawn(async move {
-            let ((mut from_user, mut to_user), (mut from_manager, mut to_manager)) =
-                (tokio::io::split(&mut theirs), tokio::io::split(&mut stream));
+            let (mut from_user, mut to_user) = tokio::io::split(&mut theirs);
+            let (mut from_manager, mut to_manager) = tokio::io::split(&mut stream);
             tokio::select! {
                 _ = tokio::io::copy(&mut from_user, &mut to_manager) => {}
                 _ = tokio::io::copy(&mut from_manager, &mut to_user) => {}
@@ -97,7 +98,8 @@ impl Detours {
 
     /// Records a refusal. The first one is believed, so that the end of a manager's daemon costs no handshakes.
     fn is_detour_due(&self, to: SocketAddr) -> bool {
-        let (mut refusing, now) = (self.refusing(), Instant::now());
+        let mut refusing = self.refusing();
+        let now = Instant::now();
         refusing.retain(|_, due| now < *due + RECHECK);
         let due = refusing.entry(to).or_insert(now + AFTER_REFUSAL);
         let is_due = *due <= now;

@@ -45,9 +45,12 @@ struct World {
 
 impl World {
     fn new(cut_from: &[u8], has_tunnel: bool) -> Self {
-        let (net, identity, stop) = (MemoryNet::default(), authority(), CancellationToken::new());
+        let net = MemoryNet::default();
+        let identity = authority();
+        let stop = CancellationToken::new();
         let [first, _] = [1, 2].map(|number| {
-            let (live, inlet) = (identity(NodeRole::Manager), Inlet::new(manager(number)));
+            let live = identity(NodeRole::Manager);
+            let inlet = Inlet::new(manager(number));
             let direct = Connector::new(live.clone(), net.dialer("10.0.0.9"));
             let service = DetourService::server(direct, inlet.clone(), |to| [manager(1), manager(2)].contains(&to));
             let server = Server::new(Services::default().with(service), live, Arc::new(CertificateRoles));
@@ -85,7 +88,8 @@ async fn a_manager_passes_connections_on_to_managers_only() {
 
 #[tokio::test(start_paused = true)]
 async fn a_detour_ends_when_the_direct_way_works_again() {
-    let (net, began) = (MemoryNet::default(), Instant::now());
+    let net = MemoryNet::default();
+    let began = Instant::now();
     // Nobody accepts here, so a connection stays open without TLS.
     let inlet = Inlet::new(manager(1));
     let _manager = inlet.listen(Box::new(net.listen(manager(2))));

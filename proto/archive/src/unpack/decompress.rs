@@ -46,8 +46,10 @@ impl<R: Read> Decompressed<R> {
         (&mut source).take(XZ_MAGIC.len() as u64).read_to_end(&mut start)?;
         let is = |magic: &[u8]| start.starts_with(magic);
         let is_skipped = start.first().is_some_and(|b| b & 0xf0 == 0x50) && start[1..].starts_with(ZSTD_SKIPPED);
-        let (gzip, zstd) = (is(GZIP_MAGIC), is(ZSTD_MAGIC) || is_skipped);
-        let (xz, bzip2) = (is(XZ_MAGIC), is(BZIP2_MAGIC));
+        let gzip = is(GZIP_MAGIC);
+        let zstd = is(ZSTD_MAGIC) || is_skipped;
+        let xz = is(XZ_MAGIC);
+        let bzip2 = is(BZIP2_MAGIC);
         let source = BufReader::with_capacity(INPUT_BUFFER, Cursor::new(start).chain(source));
         if gzip {
             return Ok(Self::Gzip(Box::new(flate2::bufread::MultiGzDecoder::new(source))));

@@ -68,7 +68,8 @@ mod tests {
             header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
             header.set_entry_type(*kind);
             header.set_mode(0o755);
-            let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+            let uid = rustix::process::getuid().as_raw();
+            let gid = rustix::process::getgid().as_raw();
             header.set_uid(uid.into());
             header.set_gid(gid.into());
             let is_link = matches!(kind, tar::EntryType::Symlink | tar::EntryType::Link);
@@ -126,7 +127,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(root.path().join("d/below")).unwrap();
         std::fs::write(root.path().join("f"), "").unwrap();
-        let (file, directory) = (archive(&[("d", Regular, "x")]), archive(&[("f/", Directory, "")]));
+        let file = archive(&[("d", Regular, "x")]);
+        let directory = archive(&[("f/", Directory, "")]);
         let texts = [
             "cannot overwrite directory \"/d\" with non-directory \"/\"",
             "cannot overwrite non-directory \"/f\" with directory \"/\"",

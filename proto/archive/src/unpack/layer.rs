@@ -39,7 +39,8 @@ pub fn unpack_layer(source: impl Read, root: &Path, limits: &Limits) -> Result<U
 pub fn unpack_plain(source: impl Read, root: &Path, limits: &Limits) -> Result<u64, ArchiveError> {
     let mut archive = TarStream::new(source);
     let mut tree = Tree::open(root)?;
-    let (mut entries, mut size) = (0, 0);
+    let mut entries = 0;
+    let mut size = 0;
     while let Some(entry) = archive.next_entry()? {
         entries += 1;
         if entries > limits.entries {

@@ -18,17 +18,20 @@ use super::{ArchiveError, Entry, Extract, Kind, TarStream, check_kind, clean, ha
 /// # Errors
 /// [`ArchiveError`]; what came before the error is unpacked.
 pub fn extract_own(source: impl Read, root: &Path, options: &Extract) -> Result<(), ArchiveError> {
-    let (mut archive, target, mut directories) = (TarStream::new(source), clean(&options.target)?, Vec::new());
+    let mut archive = TarStream::new(source);
+    let target = clean(&options.target)?;
+    let mut directories = Vec::new();
     let inside = |path: &[&'_ [u8]]| {
         path.get(options.strip..).unwrap_or_default().iter().map(|part| part.to_vec()).collect::<Vec<_>>()
     };
     while let Some(entry) = archive.next_entry()? {
-        let (below, link) = (inside(&clean(&entry.path)?), inside(&hard_link(&entry)?));
+        let below = inside(&clean(&entry.path)?);
+        let link = inside(&hard_link(&entry)?);
         if below.is_empty() && !options.is_content {
             continue;
         }
-        let [parts, link] =
-            [&below, &link].map(|rest| Vec::from_iter(target.iter().copied().chain(rest.iter().map(Vec::as_slice))));
+        let [parts, link] = [&below, &link]
+            .map(|rest| target.iter().copied().chain(rest.iter().map(Vec::as_slice)).collect::<Vec<_>>());
         let path = place(root, &parts)?;
         let existing = rustix::fs::lstat(&path).ok().map(|found| FileType::from_raw_mode(found.st_mode));
         check_kind(existing, entry.kind == Kind::Directory, &parts, options)?;

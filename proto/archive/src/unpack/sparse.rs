@@ -18,7 +18,8 @@ impl Map {
     /// # Errors
     /// Why the map is invalid.
     pub fn new(pieces: Vec<(u64, u64)>, size: u64, stored: u64) -> Result<Self, &'static str> {
-        let (mut end, mut sum) = (0u64, 0u64);
+        let mut end = 0u64;
+        let mut sum = 0u64;
         if pieces.len() > MAX_PIECES {
             return Err("the map of a sparse file is too long");
         }

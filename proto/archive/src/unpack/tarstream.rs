@@ -97,7 +97,8 @@ impl<R: Read> TarStream<R> {
         let mut local = Extensions::default();
         loop {
             self.skip(self.content + self.padding)?;
-            (self.content, self.padding) = (0, 0);
+            self.content = 0;
+            self.padding = 0;
             let Some(header) = self.header()? else { return Ok(None) };
             let size = header.entry_size().map_err(|e| self.broken(&e))?;
             match header.entry_type() {
@@ -337,7 +338,8 @@ impl<R: Read> TarStream<R> {
         if records.map_in_content {
             let mut lines = Lines::default();
             records.numbers = loop {
-                let (mut block, left) = ([0; BLOCK], size.checked_sub(BLOCK as u64));
+                let mut block = [0; BLOCK];
+                let left = size.checked_sub(BLOCK as u64);
                 *size = left.ok_or_else(|| self.broken(&"the map of a sparse file is truncated"))?;
                 self.block(&mut block, false)?;
                 if let Some(numbers) = lines.take(&block).map_err(|e| self.broken(&e))? {

@@ -114,7 +114,8 @@ impl Tree {
         let file = self.create_file(path, entry)?;
         fs::ftruncate(&file, entry.size).map_err(|e| failed(&entry.path, e))?;
         for (offset, length) in pieces {
-            let (mut at, mut left) = (*offset, *length);
+            let mut at = *offset;
+            let mut left = *length;
             while left > 0 {
                 let want = usize::try_from(left).unwrap_or(usize::MAX).min(self.buffer.len());
                 content.read_exact(&mut self.buffer[..want])?;
@@ -233,7 +234,8 @@ impl Tree {
 
     /// Sets owner, attributes and time of an entry that cannot be opened without side effects.
     fn set_node_metadata(&self, parent: &OwnedFd, name: &[u8], entry: &Entry) -> Result<(), ArchiveError> {
-        let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
+        let uid = Uid::from_raw(entry.uid);
+        let gid = Gid::from_raw(entry.gid);
         fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|e| failed(&entry.path, e))?;
         for (attribute, value) in allowed_xattrs(entry) {

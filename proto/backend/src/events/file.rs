@@ -56,7 +56,8 @@ impl EventFile {
     pub fn add(&mut self, line: &[u8]) -> io::Result<()> {
         if self.size >= MAX_BYTES {
             std::fs::rename(&self.path, older(&self.path))?;
-            (self.file, self.size) = (Self::append(&self.path)?, 0);
+            self.file = Self::append(&self.path)?;
+            self.size = 0;
         }
         self.file.write_all(line)?;
         self.size += line.len() as u64;

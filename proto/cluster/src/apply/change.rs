@@ -127,7 +127,8 @@ impl Change {
                 };
                 let present = replaces.as_ref().map(|_| state.service_named(name).filter(is_as_seen));
                 let present = present.map(|found| found.ok_or(Outdated::Changed));
-                let (present, spec) = (present.transpose()?.map(|found| (found.id, found.meta.version)), *spec);
+                let present = present.transpose()?.map(|found| (found.id, found.meta.version));
+                let spec = *spec;
                 Some(match (self.restore, present) {
                     (Some(Restore { has_completed }), _) => Step::RestoreService { present, spec, has_completed },
                     (None, Some((id, at))) => Step::UpdateService(id, at, spec),
@@ -153,7 +154,8 @@ impl Change {
 }
 
 fn create_file(kind: FileKind, name: &str, content: FileContent) -> Step {
-    let (annotations, data) = (Annotations { name: name.to_owned(), labels: content.labels }, content.data.0.into());
+    let annotations = Annotations { name: name.to_owned(), labels: content.labels };
+    let data = content.data.0.into();
     let templating = content.template_driver.map(|name| Driver { name, ..Driver::default() });
     match kind {
         FileKind::Secret => {

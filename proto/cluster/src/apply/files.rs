@@ -33,7 +33,8 @@ pub fn files(state: &dyn ClusterState) -> Vec<File> {
         let data = SecretData(data);
         File { kind, id: SecretId(id), annotations: annotations.clone(), template, data }
     };
-    let (configs, secrets) = (state.configs(), state.secrets());
+    let configs = state.configs();
+    let secrets = state.secrets();
     let configs = configs
         .iter()
         .map(|c| file(FileKind::Config, c.id.0, &c.spec.annotations, &c.spec.templating, c.spec.data.clone()));

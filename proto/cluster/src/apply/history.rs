@@ -59,8 +59,9 @@ impl History {
             self.revisions.iter().rfind(|one| !one.failed && one.state != Some(State::Running)).map(|one| one.number);
         let excess = (self.numbers.len() + 1).saturating_sub(MAX_REVISIONS);
         let open = self.revisions.iter().filter(|one| one.state.as_ref().is_some_and(State::is_open));
-        let kept = Vec::from_iter(open.map(|one| one.number).chain(good));
-        let oldest = Vec::from_iter(self.numbers.iter().copied().filter(|number| !kept.contains(number)).take(excess));
+        let kept: Vec<_> = open.map(|one| one.number).chain(good).collect();
+        let oldest: Vec<_> =
+            self.numbers.iter().copied().filter(|number| !kept.contains(number)).take(excess).collect();
         self.revisions.retain(|kept| !oldest.contains(&kept.number));
         self.revisions.push(revision);
         oldest

@@ -67,7 +67,8 @@ impl Place {
 
 impl Copies {
     pub fn of(state: &dyn ClusterState) -> Self {
-        let (mut reported, mut recorded) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut reported = BTreeMap::<_, Vec<_>>::new();
+        let mut recorded = BTreeMap::<_, Vec<_>>::new();
         for node in state.nodes() {
             for name in node.description.volumes.iter().chain(&node.description.local_volumes) {
                 reported.entry(name.clone()).or_default().push(node.id);
@@ -88,12 +89,11 @@ impl Copies {
     /// With the claims that no pod mounts, but without volumes that no node has yet.
     pub fn data<'a>(&self, stack: &str, services: impl Iterator<Item = &'a ServiceSpec> + Clone) -> Vec<Data> {
         let storage = storage(services.clone());
-        let spread = Vec::from_iter(
-            services
-                .clone()
-                .filter(|spec| is_spread(spec) && !matches!(spec.mode, ServiceMode::Replicated { .. }))
-                .flat_map(Storage::of_service),
-        );
+        let spread: Vec<_> = services
+            .clone()
+            .filter(|spec| is_spread(spec) && !matches!(spec.mode, ServiceMode::Replicated { .. }))
+            .flat_map(Storage::of_service)
+            .collect();
         let mut all = Vec::new();
         for entry in &storage {
             let places = match &entry.kind {
@@ -109,17 +109,16 @@ impl Copies {
             };
             all.extend(places.into_iter().map(|place| Data::of(entry, place)));
         }
-        let mounted = BTreeSet::from_iter(all.iter().filter_map(|data| Some(data.place.source()?.0.clone())));
+        let mounted: BTreeSet<_> = all.iter().filter_map(|data| Some(data.place.source()?.0.clone())).collect();
         for claim in self.claims.get(stack).into_iter().flatten().filter(|claim| !mounted.contains(claim.key())) {
             all.extend(self.volumes(claim, claim.key()).into_iter().map(|place| Data::of(claim, place)));
         }
-        let elsewhere = BTreeSet::from_iter(
-            services
-                .clone()
-                .flat_map(ServiceSpec::mounts)
-                .filter(|mount| is_elsewhere(mount))
-                .map(|mount| &mount.source),
-        );
+        let elsewhere: BTreeSet<_> = services
+            .clone()
+            .flat_map(ServiceSpec::mounts)
+            .filter(|mount| is_elsewhere(mount))
+            .map(|mount| &mount.source)
+            .collect();
         let in_file = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
         all.extend(elsewhere.into_iter().map(|name| Data { name: in_file(name), place: Place::Elsewhere }));
         for spec in services.filter(|spec| !spec.mode.is_job()) {
@@ -170,7 +169,8 @@ pub fn storage<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Vec<Stora
 pub fn claim(record: &Document, exists: impl Fn(DocumentId) -> bool) -> Option<Storage> {
     let ClaimRecord { claim, volume, .. } = record.read().ok()?;
     let name = without_generation(&volume).strip_prefix(record.namespace())?.strip_prefix('_')?.to_owned();
-    let (kind, origin) = (StorageKind::Volume(volume), Origin::Containers);
+    let kind = StorageKind::Volume(volume);
+    let origin = Origin::Containers;
     exists(claim.parse().ok()?).then_some(Storage { name, kind, origin, mounts: BTreeSet::new(), is_replaced: false })
 }
 

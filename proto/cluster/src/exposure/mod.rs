@@ -117,7 +117,8 @@ struct Facts<'a> {
 impl Exposure {
     /// Of the stacks with services or a restore, and of the namespaces with backups, by name. A document that cannot be read is a finding of its own.
     pub fn of_all(state: &dyn ClusterState) -> Vec<Self> {
-        let (services, mut stacks) = (state.services(), BTreeMap::<_, Vec<_>>::new());
+        let services = state.services();
+        let mut stacks = BTreeMap::<_, Vec<_>>::new();
         for spec in services.iter().map(|service| &service.spec) {
             if let Some(stack) = spec.annotations.labels.get(STACK_LABEL) {
                 stacks.entry(&**stack).or_default().push(spec);
@@ -143,7 +144,7 @@ impl Exposure {
             .iter()
             .map(|service| &service.spec)
             .filter(|spec| spec.annotations.labels.get(STACK_LABEL).is_some_and(|own| own == stack));
-        Facts::of(state).exposure(stack, &Vec::from_iter(specs))
+        Facts::of(state).exposure(stack, &specs.into_iter().collect::<Vec<_>>())
     }
 
     /// `None` unless the stack is protected.
@@ -168,14 +169,14 @@ impl<'a> Facts<'a> {
     }
 
     fn exposure(&self, stack: &str, services: &[&ServiceSpec]) -> Exposure {
-        let (policy, points) =
-            (self.state.policy(stack).unwrap_or_default(), self.state.points(stack).unwrap_or_default());
+        let policy = self.state.policy(stack).unwrap_or_default();
+        let points = self.state.points(stack).unwrap_or_default();
         let all = self.copies.data(stack, services.iter().copied());
         let gathered =
             all.iter().filter_map(|data| self.record(data)).filter(|record| record.gathered_with().is_some());
-        let is_apart = BTreeSet::from_iter(gathered.map(|record| record.owner)).len() > 1;
-        let mut data = Vec::from_iter(all.iter().map(|data| self.storage(data, policy.as_ref(), &points, is_apart)));
-        let images = BTreeSet::from_iter(services.iter().flat_map(|spec| spec.task.images()));
+        let is_apart = gathered.map(|record| record.owner).into_iter().collect::<BTreeSet<_>>().len() > 1;
+        let mut data: Vec<_> = all.iter().map(|data| self.storage(data, policy.as_ref(), &points, is_apart)).collect();
+        let images: BTreeSet<_> = services.iter().flat_map(|spec| spec.task.images()).collect();
         data.extend(images.into_iter().filter_map(|image| self.image(image, points.history.last.as_ref())));
         if services.iter().any(|spec| spec.is_of_kubectl()) || (services.is_empty() && is_namespace(self.state, stack))
         {
@@ -197,7 +198,8 @@ impl<'a> Facts<'a> {
     }
 
     fn storage(&self, data: &Data, policy: Option<&Policy>, points: &Points, is_apart: bool) -> Exposed {
-        let (record, node) = (self.record(data), data.place.source().and_then(|(_, node)| self.state.node(node)));
+        let record = self.record(data);
+        let node = data.place.source().and_then(|(_, node)| self.state.node(node));
         let history = record.and_then(|record| record.backups.as_ref());
         // Its own last backup may be the part of a point that has failed.
         let is_in_point = history.is_some_and(|history| points.sources.contains(&history.lineage));
@@ -342,13 +344,13 @@ impl Exposed {
                         // Such a node writes until its lease ends, and sends no round.
                         let cut_off = is_automatic.then(|| format!("{} if cut off", format_duration(bound + LEASE)));
                         let worst = (worst > bound).then(|| format!("{} in the last day", format_duration(worst)));
-                        let remarks = Vec::from_iter(cut_off.into_iter().chain(worst)).join(", ");
+                        let remarks = cut_off.into_iter().chain(worst).collect::<Vec<_>>().join(", ");
                         let remarks = if remarks.is_empty() { remarks } else { format!(" ({remarks})") };
                         format!("up to {}{remarks}", format_duration(bound))
                     }
                     None => format!("about {}", format_duration(*every)),
                 };
-                let mut nodes = Vec::from_iter(others.iter().chain([node]).map(String::as_str));
+                let mut nodes: Vec<_> = others.iter().chain([node]).map(String::as_str).collect();
                 nodes.sort_unstable();
                 let nodes = nodes.join(" or ");
                 let how = if *is_automatic { "" } else { " on your command" };

@@ -39,8 +39,8 @@ pub fn conflicts(state: &dyn ClusterState) -> Vec<Conflict> {
     let mut found = BTreeMap::<String, Conflict>::new();
     for (what, right, stacks) in hosts.chain(volumes).filter(|(.., stacks)| stacks.len() > 1) {
         // If an admin has let one stack share it, the others need no approval for what was theirs.
-        let unapproved =
-            Vec::from_iter(stacks.iter().filter(|stack| !state.stack(stack).is_ok_and(|own| right.is_in(&own.rights))));
+        let unapproved: Vec<_> =
+            stacks.iter().filter(|stack| !state.stack(stack).is_ok_and(|own| right.is_in(&own.rights))).collect();
         for stack in unapproved.iter().filter(|stack| held.contains(**stack)) {
             let Some(other) = unapproved.iter().find(|other| *other != stack) else { continue };
             let other =

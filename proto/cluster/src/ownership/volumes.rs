@@ -26,7 +26,8 @@ pub struct Copies {
 
 impl Copies {
     pub fn of(spec: &ServiceSpec) -> Vec<Self> {
-        let (service, per_node) = (&spec.annotations.name, format!("{PER_NODE_LABEL}=true"));
+        let service = &spec.annotations.name;
+        let per_node = format!("{PER_NODE_LABEL}=true");
         let new = |volume: Option<&str>, cause: String, label: &str| Self {
             service: service.clone(),
             volume: volume.map(str::to_owned),
@@ -59,7 +60,8 @@ pub(super) struct Volumes {
 
 impl Volumes {
     pub fn of(state: &dyn ClusterState) -> Self {
-        let (services, mut declared) = (state.services(), Vec::new());
+        let services = state.services();
+        let mut declared = Vec::new();
         for stack in state.documents(&Kind::Stack.prefix()).iter().filter_map(|one| one.read::<Stack>().ok()) {
             declared.extend(stack.storage.entries.into_iter().map(|entry| (stack.name.clone(), entry)));
         }
@@ -74,7 +76,7 @@ impl Volumes {
 
     pub fn is_foreign(&self, volume: &str, stack: &str) -> bool {
         let owners = self.declared.iter().filter(|(_, entry)| entry.is_in(volume)).map(|(owner, _)| owner.as_str());
-        let owners = BTreeSet::from_iter(owners);
+        let owners: BTreeSet<_> = owners.into_iter().collect();
         let is_mounted = self.mounts(volume, stack).next().is_some();
         if !owners.is_empty() {
             // One that two stacks have stays with both while they mount it.
@@ -114,7 +116,8 @@ impl Volumes {
             )
         };
         let present = self.mounts(volume, stack).flatten().map(|(key, value)| (key.clone(), value.clone())).collect();
-        let (set, now) = (with(&Labels::new()), with(&present));
+        let set = with(&Labels::new());
+        let now = with(&present);
         let weakens = |(key, value): &(&String, &String)| {
             let mut changed = present.clone();
             changed.insert((*key).clone(), (*value).clone());

@@ -52,8 +52,10 @@ impl ShownConfig {
 
     fn of(one: &StoredRelease) -> Vec<Self> {
         let Some(specs) = &one.release.specs else { return Vec::new() };
-        let (AsConfig { id, version, created_at, labels }, pieces) = (&specs.config, one.pieces(Field::Specs));
-        let (number, total) = (one.release.number, pieces.len());
+        let AsConfig { id, version, created_at, labels } = &specs.config;
+        let pieces = one.pieces(Field::Specs);
+        let number = one.release.number;
+        let total = pieces.len();
         let show = |(position, piece): (usize, Option<Vec<u8>>)| {
             let mut annotations = annotations(one.stack(), number, (position + 1, total));
             annotations.labels.extend(labels.clone());
@@ -78,7 +80,8 @@ impl ShownConfig {
     pub fn with_labels(&self, labels: &Labels) -> Step {
         let mut release: Release = self.of.release.clone();
         if let Some(specs) = &mut release.specs {
-            (specs.config.labels, specs.config.version) = (added_labels(labels), specs.config.version + 1);
+            specs.config.labels = added_labels(labels);
+            specs.config.version = specs.config.version + 1;
         }
         self.of.with(release)
     }

@@ -76,7 +76,8 @@ impl StoredRelease {
     /// Writes its next version. The write is refused if another one came first, so a release gets one verdict.
     pub fn with(&self, mut release: Release) -> Step {
         release.replaced.take_if(|_| !release.state.is_open());
-        let (put, removals) = (Step::Put(Draft::update(&self.document, &release)), self.remove_parts(&release));
+        let put = Step::Put(Draft::update(&self.document, &release));
+        let removals = self.remove_parts(&release);
         if removals.is_empty() { put } else { Step::Together([vec![put], removals].concat()) }
     }
 
@@ -137,7 +138,8 @@ pub type Beginnings = BTreeSet<(DocumentId, Timestamp, u64)>;
 
 pub fn beginnings(all: &[StoredRelease]) -> Beginnings {
     let of = |one: &StoredRelease| {
-        let (id, number) = (one.document.id, one.release.number);
+        let id = one.document.id;
+        let number = one.release.number;
         let times = [Some(one.document.meta.created_at), one.undo().and_then(|undo| undo.began)];
         times.into_iter().flatten().map(move |at| (id, at, number))
     };

@@ -36,7 +36,7 @@ impl Field {
         let write = |(position, part)| {
             Change::new(self.path(stack, number, position), Object::Document(Part { data: text(part) }.content()))
         };
-        let parts = Vec::from_iter(bytes.chunks(PART_BYTES).enumerate().map(write));
+        let parts: Vec<_> = bytes.chunks(PART_BYTES).enumerate().map(write).collect();
         (Packed::Parts(parts.len()), parts)
     }
 
@@ -90,7 +90,7 @@ impl StoredRelease {
             let count = if let Some(Packed::Parts(count)) = field.of(next) { *count } else { 0 };
             (0..count).map(move |position| field.path(self.stack(), next.number, position))
         };
-        let kept = Vec::from_iter([Field::Specs, Field::Replaced].into_iter().flat_map(of_field));
+        let kept: Vec<_> = [Field::Specs, Field::Replaced].into_iter().flat_map(of_field).collect();
         self.parts.iter().filter(|part| !kept.contains(&part.path)).map(|part| Step::remove(part)).collect()
     }
 }

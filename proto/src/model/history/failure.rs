@@ -93,15 +93,18 @@ pub fn thin(failures: &mut Vec<Failure>, bytes: usize) -> u64 {
         kinds.entry(failure.kind()).or_default().push(at);
     }
     // Each with the number of failures of its kind that follow it, and with the first of its kind.
-    let (mut middles, mut ends) = (Vec::new(), Vec::new());
+    let mut middles = Vec::new();
+    let mut ends = Vec::new();
     for kind in kinds.into_values() {
-        let (first, last) = (kind[0], kind[kind.len() - 1]);
+        let first = kind[0];
+        let last = kind[kind.len() - 1];
         middles.extend((1..kind.len() - 1).map(|n| (kind.len() - n, kind[n], first)));
         ends.push((last, first));
     }
     middles.sort_unstable_by(|a, b| b.cmp(a));
     ends.sort_unstable();
-    let (mut is_dropped, mut omitted) = (vec![false; failures.len()], 0u64);
+    let mut is_dropped = vec![false; failures.len()];
+    let mut omitted = 0u64;
     for (_, at, first) in middles {
         if excess == 0 {
             break;

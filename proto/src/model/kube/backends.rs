@@ -111,7 +111,7 @@ impl Resolved {
         let mut pods = BTreeMap::new();
         for (position, workload) in spec.workloads.iter().enumerate() {
             let tasks = tasks_of(&workload.service).into_iter();
-            let mut own = Vec::from_iter(tasks.map(|task| Pod::new(task, (position, workload), network)));
+            let mut own: Vec<_> = tasks.map(|task| Pod::new(task, (position, workload), network)).into_iter().collect();
             if workload.has_members {
                 mark_displaced(&mut own);
             }
@@ -122,7 +122,7 @@ impl Resolved {
 
     /// For frontends. It reads all tasks of the view.
     pub fn of(spec: &Arc<Namespace>, view: &NetworkView) -> Self {
-        let mut tasks = BTreeMap::from_iter(spec.workloads.iter().map(|one| (one.service.as_str(), Vec::new())));
+        let mut tasks: BTreeMap<_, _> = spec.workloads.iter().map(|one| (one.service.as_str(), Vec::new())).collect();
         for task in view.endpoints.values() {
             let service = task.service.and_then(|id| view.services.get(&id));
             if let Some(own) = service.and_then(|service| tasks.get_mut(service.name.as_str())) {

@@ -66,7 +66,8 @@ impl Level {
     /// The same for what a service without a manifest adds to `before`. The further checks of `restricted` ask for
     /// fields that only a manifest has.
     pub fn judge_service(self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
-        let (mut found, known) = (baseline_of_service(spec), before.map(baseline_of_service).unwrap_or_default());
+        let mut found = baseline_of_service(spec);
+        let known = before.map(baseline_of_service).unwrap_or_default();
         found.retain(|name| self.0 != "privileged" && !known.contains(name));
         self.describe(&found)
     }

@@ -55,7 +55,8 @@ fn derived_keys(cluster: &Cluster, purpose: String) -> impl Iterator<Item = [u8;
 impl Claims {
     /// The claims of a token with a lifetime in seconds. They stay the same until it is to be replaced.
     pub fn new(task: TaskId, pod: &PodDetails, audience: &str, lifetime: u64, now: Timestamp) -> Self {
-        let (seconds, period) = (now.0 / 1000, (lifetime / 2).clamp(1, MAX_AGE));
+        let seconds = now.0 / 1000;
+        let period = (lifetime / 2).clamp(1, MAX_AGE);
         let iat = seconds - seconds % period;
         Self {
             iss: ISSUER.to_owned(),

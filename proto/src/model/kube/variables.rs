@@ -32,7 +32,8 @@ impl Environment {
     /// Replaces `$(NAME)` by values. `$$` is a dollar sign; references to unset variables stay unchanged. `spend` is called
     /// with the length of each value before it is copied; the text ends where it returns false.
     pub fn expand(&self, text: &str, mut spend: impl FnMut(usize) -> bool) -> String {
-        let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+        let mut out = String::with_capacity(text.len());
+        let mut rest = text;
         while let Some(at) = rest.find('$') {
             out.push_str(&rest[..at]);
             rest = &rest[at + 1..];

@@ -19,8 +19,11 @@ pub fn read(labels: &Labels) -> Result<Protection, LabelError> {
 
 /// What is wrong with the labels of a service and of its volumes.
 pub fn faults(spec: &ServiceSpec) -> Vec<String> {
-    let mut faults =
-        Vec::from_iter(Hooks::read(&spec.annotations.name, &spec.annotations.labels).err().map(|why| why.to_string()));
+    let mut faults: Vec<_> = Hooks::read(&spec.annotations.name, &spec.annotations.labels)
+        .err()
+        .map(|why| why.to_string())
+        .into_iter()
+        .collect();
     for mount in spec.task.containers.iter().flat_map(|container| &container.mounts) {
         let Some(options) = &mount.volume else { continue };
         let Some(key) = options.labels.keys().find(|key| is_reserved(key)) else { continue };

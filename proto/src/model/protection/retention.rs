@@ -86,13 +86,12 @@ mod tests {
     #[test]
     fn only_backups_of_the_same_lineage_expire() {
         let all = ["", "lost", "lost", "", "new", "new", ""].into_iter().zip(0..);
-        let all = Vec::from_iter(all.map(|(lineage, sequence)| Backup {
-            lineage: lineage.into(),
-            sequence,
-            ..Backup::default()
-        }));
+        let all: Vec<_> = all
+            .map(|(lineage, sequence)| Backup { lineage: lineage.into(), sequence, ..Backup::default() })
+            .into_iter()
+            .collect();
         let of = |lineage| {
-            Vec::from_iter(expired(&"daily=7".parse().unwrap(), lineage, &all).iter().map(|one| one.sequence))
+            expired(&"daily=7".parse().unwrap(), lineage, &all).iter().map(|one| one.sequence).collect::<Vec<_>>()
         };
         assert_eq!([of("new"), of("")], [vec![4], vec![]]);
     }

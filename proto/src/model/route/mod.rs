@@ -223,7 +223,10 @@ pub fn check(spec: &ServiceSpec) -> Result<(), RouteError> {
     }
     let routes = spec.routes();
     let own = spec.task.networks.iter().find(|network| ["host", "none"].contains(&network.target.as_str()));
-    if let Some(network) = own.filter(|_| !routes.is_empty() && !spec.task.has_host_relay()) {
+    if let Some(network) = own
+        && !routes.is_empty()
+        && !spec.task.has_host_relay()
+    {
         return Err(RouteError::Network { network: network.target.clone() });
     }
     super::autoscale::check(spec, !routes.is_empty())?;

@@ -34,7 +34,7 @@ pub fn has_dot_segment(path: &str) -> bool {
 /// With one slash in place of each run of them; `None` if there is no such run.
 pub fn without_empty_segments(path: &str) -> Option<String> {
     path.contains("//").then(|| {
-        let mut merged = Vec::from_iter(path.chars());
+        let mut merged: Vec<_> = path.chars().collect();
         merged.dedup_by(|next, last| (*last, *next) == ('/', '/'));
         merged.into_iter().collect()
     })
@@ -64,7 +64,8 @@ fn lenient_segments(path: &str) -> impl Iterator<Item = &str> {
 }
 
 fn without_dots<'a>(segments: impl Iterator<Item = &'a str>) -> Option<String> {
-    let (mut kept, mut is_folder) = (Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut is_folder = false;
     for segment in segments {
         is_folder = matches!(segment, "." | "..");
         match segment {
@@ -73,6 +74,8 @@ fn without_dots<'a>(segments: impl Iterator<Item = &'a str>) -> Option<String> {
             name => kept.push(name),
         }
     }
-    kept.extend(is_folder.then_some(""));
+    if is_folder {
+        kept.push("");
+    }
     Some(format!("/{}", kept.join("/")))
 }

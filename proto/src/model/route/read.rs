@@ -33,7 +33,8 @@ pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, RouteErr
             None => named.entry(rest).or_default().0 = Some(value),
         }
     }
-    let (mut routes, mut addresses) = (Vec::new(), BTreeSet::new());
+    let mut routes = Vec::new();
+    let mut addresses = BTreeSet::new();
     for (name, (texts, options)) in named {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
         let texts = texts.ok_or_else(|| RouteError::MissingLabel { label: label.clone() })?;
@@ -61,7 +62,7 @@ pub(super) fn addresses(labels: &Labels) -> Vec<RouteAddress> {
     let named = family(labels, ROUTE_LABEL).filter(|(rest, value)| !rest.contains('.') && !is_option(rest, value));
     let urls = named.flat_map(|(_, texts)| texts.split(',')).filter_map(|text| text.split("->").next());
     let all = urls.filter_map(|url| read_one(url.trim(), &[]).ok()).take(MAX_ROUTES);
-    BTreeSet::from_iter(all.map(RouteAddress::from)).into_iter().collect()
+    all.map(RouteAddress::from).into_iter().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// An address with or without the length of a prefix.

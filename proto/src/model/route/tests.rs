@@ -29,10 +29,10 @@ fn options_belong_to_the_routes_of_their_label() {
     let labels =
         labels("=a.lan,b.lan|.port=81|.x=c.lan/|.x.exact=true|.x.tls=chain|.x.tls-key=key|.x.basic-auth=users");
     let routes = read(&labels).unwrap();
-    let shown = Vec::from_iter(routes.iter().map(|route| (route.address(), route.port)));
+    let shown: Vec<_> = routes.iter().map(|route| (route.address(), route.port)).collect();
     assert_eq!(shown, [("a.lan".into(), 81), ("b.lan".into(), 81), ("c.lan/ (exact)".into(), 80)]);
     assert_eq!(routes[2].tls, Tls::Secret { chain: "chain".into(), key: "key".into() });
-    assert_eq!(Vec::from_iter(secrets(&labels)), ["users", "chain", "key"]);
+    assert_eq!(secrets(&labels).into_iter().collect::<Vec<_>>(), ["users", "chain", "key"]);
 }
 
 #[test]

@@ -83,7 +83,8 @@ impl Changes {
     /// # Errors
     /// As [`Listing::decode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, ListingError> {
-        let (mut rest, mut removed) = (bytes.strip_prefix(MAGIC).ok_or(ListingError::Damaged)?, BTreeSet::new());
+        let mut rest = bytes.strip_prefix(MAGIC).ok_or(ListingError::Damaged)?;
+        let mut removed = BTreeSet::new();
         while let Some(after) = rest.strip_prefix(b"-") {
             rest = after;
             let path = read_text(&mut rest).ok_or(ListingError::Damaged)?;
@@ -111,7 +112,7 @@ impl TryFrom<String> for Changes {
 impl Outline {
     /// `old` is a whole tree, so its first range begins with the empty path.
     pub fn of(old: &Listing) -> Self {
-        let entries = Vec::from_iter(&old.0);
+        let entries: Vec<_> = old.0.iter().collect();
         Self(entries.chunks(RANGE).map(|range| (range[0].0.clone(), checksum(range))).collect())
     }
 
@@ -120,7 +121,7 @@ impl Outline {
         for (position, (first, sum)) in self.0.iter().enumerate() {
             let next = self.0.get(position + 1);
             let from = new.0.range::<[u8], _>((Bound::Included(&first[..]), Bound::Unbounded));
-            let range = Vec::from_iter(from.take_while(|(path, _)| next.is_none_or(|(end, _)| *path < end)));
+            let range: Vec<_> = from.take_while(|(path, _)| next.is_none_or(|(end, _)| *path < end)).collect();
             if checksum(&range) != *sum {
                 patch.ranges.insert(position);
                 patch.content.entries.0.extend(range.into_iter().map(|(path, entry)| (path.clone(), entry.clone())));
@@ -169,24 +170,25 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(32))]
-        #[test]
-        fn a_patch_has_only_the_changed_ranges_and_leads_to_the_new_listing(
-            edits in proptest::collection::vec((0..2000u32, any::<bool>()), 0..4),
-        ) {
-            let names = (0..1500).map(|number: u32| number.to_string().into_bytes()).chain([Vec::new()]);
-            let old = Listing(names.map(|name| (name, entry(0))).collect());
-            let mut new = old.clone();
-            for (number, is_removed) in &edits {
-                let name = number.to_string().into_bytes();
-                if *is_removed { new.0.remove(&name) } else { new.0.insert(name, entry(1)) };
+            #![proptest_config(ProptestConfig::with_cases(32))]
+            #[test]
+            fn a_patch_has_only_the_changed_ranges_and_leads_to_the_new_listing(
+                edits in proptest::collection::vec((0..2000u32, any::<bool>()), 0..4),
+            ) {
+                let names = (0..1500).map(|number: u32| number.to_string().into_bytes()).chain([Vec::new()]);
+                let old = Listing(names.map(|name| (name, entry(0))).collect());
+                let mut new = old.clone();
+                for (number, is_removed) in &edits {
+                    let name = number.to_string().into_bytes();
+                    if *is_removed { new.0.remove(&name) } else { new.0.insert(name, entry(1)) };
+                }
+                let patch = Outline::of(&old).patch(&new);
+    let mut result = old.clone();
+                prop_assert!(patch.content.entries.0.len() <= edits.len() * (RANGE + 1));
+                let undo = patch.changes(&old).apply_to(&mut result);
+                prop_assert_eq!(&result, &new);
+                undo.apply_to(&mut result);
+                prop_assert_eq!(result, old);
             }
-            let (patch, mut result) = (Outline::of(&old).patch(&new), old.clone());
-            prop_assert!(patch.content.entries.0.len() <= edits.len() * (RANGE + 1));
-            let undo = patch.changes(&old).apply_to(&mut result);
-            prop_assert_eq!(&result, &new);
-            undo.apply_to(&mut result);
-            prop_assert_eq!(result, old);
         }
-    }
 }

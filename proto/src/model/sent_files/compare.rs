@@ -127,7 +127,10 @@ mod tests {
 
     #[test]
     fn each_side_keeps_what_only_it_has_changed() {
-        let (a, b, c, folder) = (Some(file(0)), Some(file(1)), Some(file(2)), Some(Content::Directory));
+        let a = Some(file(0));
+        let b = Some(file(1));
+        let c = Some(file(2));
+        let folder = Some(Content::Directory);
         let link = Some(Content::Link(b"/etc".to_vec()));
         for (sent, new, found, expected) in [
             (&None, &a, &None, Verdict::Send),
@@ -185,7 +188,8 @@ mod tests {
     /// The volume after what may be sent, and whether that mixes both sides.
     fn send(sent: &Tree, new: &Tree, volume: &Tree) -> (Tree, bool) {
         let look = |path: &[u8]| volume.get(&path[0]).map_or(Found::Nothing, |byte| Found::Content(file(*byte)));
-        let (before, after) = (listing(sent), listing(new));
+        let before = listing(sent);
+        let after = listing(new);
         let differences = compare(&before, &after, |path, _, _| Ok::<_, ()>(look(path))).unwrap();
         let mut volume = volume.clone();
         for name in differences.iter().filter(|one| one.verdict == Verdict::Send).map(|one| one.path[0]) {

@@ -99,7 +99,8 @@ impl Listing {
 
     /// The id that it has without `folder`, with which all its paths begin.
     pub fn id_below(&self, folder: &[u8]) -> Digest {
-        let (mut out, skipped) = (MAGIC.to_vec(), folder.len() + usize::from(!folder.is_empty()));
+        let mut out = MAGIC.to_vec();
+        let skipped = folder.len() + usize::from(!folder.is_empty());
         self.0.iter().for_each(|(path, entry)| entry.write(path.get(skipped..).unwrap_or_default(), &mut out));
         Digest::of(&out)
     }
@@ -112,7 +113,9 @@ impl Listing {
             out.extend_from_slice(&entry.uid.to_be_bytes());
             out.extend_from_slice(&entry.gid.to_be_bytes());
             out.extend_from_slice(&entry.mtime.to_be_bytes());
-            out.extend(has_tracking.then_some(entry.tracking as u8));
+            if has_tracking {
+                out.push(entry.tracking as u8);
+            }
         }
         out
     }
@@ -122,7 +125,8 @@ impl Listing {
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (&'a [u8], Option<&'a Entry>, Option<&'a Entry>)> {
-        let (mut left, mut right) = (self.0.iter().peekable(), other.0.iter().peekable());
+        let mut left = self.0.iter().peekable();
+        let mut right = other.0.iter().peekable();
         std::iter::from_fn(move || {
             let path = left.peek().into_iter().chain(right.peek()).map(|(path, _)| *path).min()?;
             let [own, other] = [&mut left, &mut right].map(|side| Some(side.next_if(|(next, _)| *next == path)?.1));
@@ -230,7 +234,9 @@ fn read_entry<'a>(rest: &mut &'a [u8], has_tracking: bool) -> Option<(&'a [u8], 
         _ => return None,
     };
     let mut number = || read(rest).map(u32::from_be_bytes);
-    let (mode, uid, gid) = (number()?, number()?, number()?);
+    let mode = number()?;
+    let uid = number()?;
+    let gid = number()?;
     let mtime = i64::from_be_bytes(read(rest)?);
     let tracking = match if has_tracking { read(rest)? } else { [0] } {
         [0] => Tracking::Untracked,
@@ -302,7 +308,14 @@ mod tests {
             listing.0.values_mut().for_each(change);
             listing.id()
         };
-        assert_eq!(changed(|entry| (entry.uid, entry.gid, entry.mtime) = (7, 8, 9)), sample().id());
+        assert_eq!(
+            changed(|entry| {
+                entry.uid = 7;
+                entry.gid = 8;
+                entry.mtime = 9;
+            }),
+            sample().id()
+        );
         assert_eq!(changed(|entry| entry.tracking = Tracking::Tracked), sample().id());
         assert_ne!(changed(|entry| entry.mode = 0o600), sample().id());
     }

@@ -87,11 +87,13 @@ impl Stack {
     #[must_use]
     pub fn restored_from(mut self, saved: &Self) -> Self {
         if self.variables.is_empty() && self.rights.is_empty() {
-            (self.variables, self.rights) = (saved.variables.clone(), &saved.rights - &self.revoked);
+            self.variables = saved.variables.clone();
+            self.rights = &saved.rights - &self.revoked;
         }
         self.has_foreign_images |= saved.has_foreign_images;
         if self.protection.is_none() {
-            (self.protection, self.protection_in_file) = (saved.protection.clone(), saved.protection_in_file.clone());
+            self.protection = saved.protection.clone();
+            self.protection_in_file = saved.protection_in_file.clone();
         }
         self
     }
@@ -102,7 +104,8 @@ impl Stack {
             self.storage = storage;
         }
         if change.protection.is_some() && change.protection != self.protection_in_file {
-            (self.protection, self.protection_in_file) = (change.protection.clone(), change.protection);
+            self.protection = change.protection.clone();
+            self.protection_in_file = change.protection;
         }
         self
     }

@@ -281,7 +281,7 @@ impl Undo {
             ("Compose's containers stay stopped; to return to them, remove the stack and start them", &self.stopped),
         ];
         let line = |(what, names): (&str, &BTreeSet<String>)| {
-            format!("{what}: {}", Vec::from_iter(names.iter().map(String::as_str)).join(", "))
+            format!("{what}: {}", names.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
         };
         let error = self.error.iter().map(|error| format!("the earlier version does not run either: {error}"));
         parts.into_iter().filter(|(_, names)| !names.is_empty()).map(line).chain(error).collect()

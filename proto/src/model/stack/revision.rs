@@ -87,7 +87,7 @@ impl Revision {
         let of_service =
             |spec: &ServiceSpec| Some(newer_secrets(self.wanted.services.get(&spec.annotations.name)?, spec));
         // Also for services that the rollback creates again.
-        let all = BTreeMap::from_iter(present.iter().filter_map(of_service).flatten());
+        let all: BTreeMap<_, _> = present.iter().filter_map(of_service).flatten().collect();
         for (name, spec) in &mut revision.wanted.services {
             let own = present.iter().find(|spec| spec.annotations.name == *name).and_then(of_service);
             spec.rename_files(|kind, old| match kind {
@@ -147,11 +147,12 @@ pub fn newer_secrets(old: &ServiceSpec, present: &ServiceSpec) -> BTreeMap<Strin
         let all = spec.task.containers.iter().take(1).flat_map(|container| &container.secrets);
         all.filter_map(|one| Some((one.file.as_ref()?.name.clone(), one.name.clone()))).collect()
     };
-    let (files, names) = (by_file(present), secrets(present));
+    let files = by_file(present);
+    let names = secrets(present);
     let same_name =
         |old: String| Some((old.clone(), names.iter().find(|n| first_version(n) == first_version(&old))?.clone()));
     let gone = secrets(old).into_iter().filter(|name| !names.contains(name));
-    let mut all = BTreeMap::from_iter(gone.filter_map(same_name));
+    let mut all: BTreeMap<_, _> = gone.filter_map(same_name).collect();
     all.extend(by_file(old).into_iter().filter_map(|(file, name)| Some((name, files.get(&file)?.clone()))));
     all.retain(|old, today| old != today);
     all

@@ -86,7 +86,7 @@ impl Right {
 
 /// `--allow RIGHT …` for a shell. Whoever can push writes the subjects.
 pub fn flags(rights: &Rights) -> String {
-    Vec::from_iter(rights.iter().map(|right| format!("--allow {}", quote(&right.to_string())))).join(" ")
+    rights.iter().map(|right| format!("--allow {}", quote(&right.to_string()))).collect::<Vec<_>>().join(" ")
 }
 
 impl fmt::Display for Right {

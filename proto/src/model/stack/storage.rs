@@ -89,10 +89,10 @@ impl StackStorage {
             all.entry(new.key().to_owned()).and_modify(|known| known.add(&new)).or_insert(new);
         }
         let place = |at: &MountPoint| (at.service.clone(), at.target.clone());
-        let taken = BTreeSet::from_iter(all.values().flat_map(|new| &new.mounts).map(place));
+        let taken: BTreeSet<_> = all.values().flat_map(|new| &new.mounts).map(place).collect();
         // A service may return under another name. Storage that a similar one has had all along replaces nothing.
         let is_new = |new: &&Storage| self.entries.iter().all(|old| old.key() != new.key() || old.is_replaced);
-        let arrived = Vec::from_iter(all.values().filter(is_new).flat_map(|new| new.mounts.clone()));
+        let arrived: Vec<_> = all.values().filter(is_new).flat_map(|new| new.mounts.clone()).collect();
         let is_taken = |at: &MountPoint| taken.contains(&place(at)) || arrived.iter().any(|new| new.is_like(at));
         for mut old in self.entries.drain(..) {
             old.is_replaced |= old.mounts.iter().any(is_taken);
@@ -122,7 +122,8 @@ impl Storage {
 
     /// `None` for what holds no data of a stack.
     pub fn of_mount(spec: &ServiceSpec, mount: &Mount) -> Option<Self> {
-        let (labels, record) = (&spec.annotations.labels, spec.storage.as_deref());
+        let labels = &spec.annotations.labels;
+        let record = spec.storage.as_deref();
         let (Some(stack), None) = (labels.get(STACK_LABEL), labels.get(RUN_OF_LABEL)) else { return None };
         let in_file = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
         let on_node = |path: &str| {
@@ -211,7 +212,10 @@ impl Storage {
         }
         if self.kind != other.kind {
             match &mut self.kind {
-                StorageKind::Copy => (self.kind, self.origin) = (other.kind.clone(), other.origin.clone()),
+                StorageKind::Copy => {
+                    self.kind = other.kind.clone();
+                    self.origin = other.origin.clone();
+                }
                 StorageKind::NodePath { node, .. } if other.kind != StorageKind::Copy => *node = None,
                 StorageKind::NodePath { .. }
                 | StorageKind::Volume(_)
@@ -254,7 +258,7 @@ pub fn is_name_of(source: &str, volume: &str) -> bool {
 /// A part of a volume's name that shows a path, and differs for each path.
 pub fn slug(path: &str) -> String {
     let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let words = Vec::from_iter(words).join("-");
+    let words = words.into_iter().collect::<Vec<_>>().join("-");
     let words = if words.is_empty() { "project" } else { &words[words.len().saturating_sub(32)..] };
     format!("{}-{}", words.trim_start_matches('-'), &crate::digest::Digest::of(path.as_bytes()).hex()[..8])
 }

@@ -9,8 +9,11 @@ use skep_proto::model::service::{PortConfig, PublishMode};
 impl From<&PortConfig> for wire::PortConfig {
     fn from(port: &PortConfig) -> Self {
         let PortConfig { name, protocol, target, published, mode, address } = port;
-        let (name, protocol) = (name.to_wire(), protocol.to_wire());
-        let (target, published, mode) = (target.to_wire(), published.to_wire(), mode.to_wire());
+        let name = name.to_wire();
+        let protocol = protocol.to_wire();
+        let target = target.to_wire();
+        let published = published.to_wire();
+        let mode = mode.to_wire();
         let Some(address) = address else { return Self { name, protocol, target, published, mode, bound: None } };
         let bound = Some(wire::BoundPort { address: address.to_wire(), target, published, mode });
         Self { name, protocol, target: 0, published: None, mode: PublishMode::Ingress.to_wire(), bound }

@@ -226,7 +226,9 @@ fn decode_change(bytes: Bytes) -> Result<AssignmentChange, DecodeError> {
 pub fn into_parts(set: &Assignments, encoded: Vec<Bytes>) -> Vec<wire::ManagerMessage> {
     let Assignments { index, complete, prune_specs, .. } = *set;
     let empty = wire::Assignments { index, complete, more: true, prune_specs, ..Default::default() };
-    let (mut parts, mut current, mut bytes) = (Vec::new(), empty.clone(), 0);
+    let mut parts = Vec::new();
+    let mut current = empty.clone();
+    let mut bytes = 0;
     for change in encoded.into_iter().chain(set.changes.iter().map(encode_change)) {
         if !current.changes.is_empty() && bytes + change.len() > PART_BYTES {
             parts.push(std::mem::replace(&mut current, empty.clone()));
@@ -235,7 +237,8 @@ pub fn into_parts(set: &Assignments, encoded: Vec<Bytes>) -> Vec<wire::ManagerMe
         bytes += change.len();
         current.changes.push(change);
     }
-    let (mut positions, mut kept) = (set.positions.iter().map(Into::into), set.kept.iter().map(Into::into));
+    let mut positions = set.positions.iter().map(Into::into);
+    let mut kept = set.kept.iter().map(Into::into);
     loop {
         current.positions = positions.by_ref().take(PART_POSITIONS).collect();
         current.kept = kept.by_ref().take(PART_POSITIONS).collect();

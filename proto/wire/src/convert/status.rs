@@ -170,7 +170,8 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
         let wire::TaskStatus { state, at, message, error, exit_code, host_ports, reason, pod } = status;
         let state = TaskState::from_wire(state).at("state")?;
         // A status on a node's disk may have texts of any length.
-        let (message, error) = (clip(&message), clip(&error));
+        let message = clip(&message);
+        let error = clip(&error);
         let is_live = !state.is_terminal();
         let pod = received(pod).or_else(|| legacy::pod_status(message).filter(|_| is_live));
         Ok(Self {

@@ -97,7 +97,7 @@ impl Ordeal {
             | Hardship::DeadWorker
             | Hardship::DeadDaemon => workers.pop(),
         };
-        let hardships = Vec::from_iter(wanted.iter().filter_map(|hardship| Some((*hardship, victim(*hardship)?))));
+        let hardships: Vec<_> = wanted.iter().filter_map(|hardship| Some((*hardship, victim(*hardship)?))).collect();
         let is_slow = wanted.contains(&Hardship::SlowDisks);
         let flush = Duration::from_millis(*[300, 2000].choose(rng).filter(|_| is_slow).unwrap_or(&0));
         (!hardships.is_empty()).then_some(Self { hardships, leader, flush, death: None })
@@ -127,8 +127,9 @@ impl Faults {
     /// Causes what is due in that second of the world's ordeal.
     pub fn endure(&mut self, second: u64, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
         let Some(mut ordeal) = world.ordeal.take() else { return Ok(()) };
-        let managers = Vec::from_iter(world.managers().map(|(machine, _)| Arc::clone(machine)));
-        let (all, present_leader) = (world.machines.clone(), world.leader().cloned());
+        let managers: Vec<_> = world.managers().map(|(machine, _)| Arc::clone(machine)).into_iter().collect();
+        let all = world.machines.clone();
+        let present_leader = world.leader().cloned();
         for (hardship, machine) in &ordeal.hardships {
             let (is_due, duration) = match hardship {
                 Hardship::Blips => (second.is_multiple_of(30), Duration::from_secs(10)),
@@ -147,7 +148,7 @@ impl Faults {
                 Hardship::HungDisk => strike.slow_down(machine, Duration::from_secs(8)),
                 Hardship::Distance => strike.spread(&managers, Duration::from_millis(150)),
                 Hardship::Blips => {
-                    strike.isolate(machine, &Vec::from_iter(all.iter().filter(|other| other.name != machine.name)));
+                    strike.isolate(machine, &all.iter().filter(|other| other.name != machine.name).collect::<Vec<_>>());
                 }
                 Hardship::CutLink => strike.cut(machine, &ordeal.leader).hold(machine.address, ordeal.leader.address),
                 Hardship::ClosedPort => {

@@ -124,7 +124,8 @@ impl<'sim> Strike<'_, 'sim> {
     }
 
     pub fn set_clock(&mut self, machine: &Arc<Machine>) {
-        let (jump_ms, speed) = (self.rng.random_range(-60_000..60_000), self.rng.random_range(0..3) * 75);
+        let jump_ms = self.rng.random_range(-60_000..60_000);
+        let speed = self.rng.random_range(0..3) * 75;
         self.change_clock(machine, jump_ms, speed);
     }
 

@@ -15,7 +15,8 @@ impl Invariant for ClusterVersion {
     }
 
     fn on_state(&mut self, _: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
-        let (before, after) = (before.cluster_version(), after.cluster_version());
+        let before = before.cluster_version();
+        let after = after.cluster_version();
         ensure!(before <= after, "it was {before:?}, and is {after:?}");
         ensure!(after.is_none_or(|version| version >= OLDEST_VERSION), "it is {after:?}");
         Ok(())

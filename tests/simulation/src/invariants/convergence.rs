@@ -162,7 +162,8 @@ fn member(world: &World, machine: &Machine, id: NodeId, state: &Observed, runnin
 
 /// A standby is up to date if it has an owner, and no volume is frozen.
 fn volumes(machine: &Machine, node: &Node, state: &Observed) -> anyhow::Result<()> {
-    let (name, mut reports) = (&machine.name, node.description.transfers.clone());
+    let name = &machine.name;
+    let mut reports = node.description.transfers.clone();
     for record in state.volumes().values() {
         let Some(standby) = record.standbys.iter().find(|standby| standby.node == node.id) else { continue };
         // Volumes that are copied together have one report.
@@ -175,8 +176,8 @@ fn volumes(machine: &Machine, node: &Node, state: &Observed) -> anyhow::Result<(
     }
     ensure!(reports.is_empty(), "{name} reports {reports:?}");
     for volume in machine.containers.volumes() {
-        let (disk, is_leased) =
-            (&machine.containers.disk, state.volume_on(&volume, node.id).is_some_and(|v| v.is_leased));
+        let disk = &machine.containers.disk;
+        let is_leased = state.volume_on(&volume, node.id).is_some_and(|v| v.is_leased);
         ensure!(!disk.is_frozen(&volume) && disk.leased().contains(&volume) == is_leased, "{name} has the wrong lease");
     }
     Ok(())
@@ -207,7 +208,7 @@ fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result
     let update = service.update_status.as_ref().map(|status| status.state);
     let is_settled = matches!(update, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted));
     let brief = |task: &Task| (task.id.to_string(), task.slot, task.spec_version, task.desired, task.status.state);
-    let tasks = || Vec::from_iter(state.tasks_of_service(service.id).into_iter().map(brief));
+    let tasks = || state.tasks_of_service(service.id).into_iter().map(brief).collect::<Vec<_>>();
     ensure!(is_settled, "the update of {name} to {} is {update:?}, with {:?}", service.spec_version, tasks());
     let (goal, wanted) = match service.spec.mode {
         ServiceMode::Replicated { replicas } if Program::of(&service.spec.task) == Program::Completes => {
@@ -219,9 +220,11 @@ fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result
         // It runs on the nodes that were active at the time.
         ServiceMode::GlobalJob => (TaskState::Complete, None),
     };
-    let (mut count, mut slots) = (0, BTreeSet::new());
+    let mut count = 0;
+    let mut slots = BTreeSet::new();
     for task in state.tasks_of_service(service.id) {
-        let (is, desired) = (task.status.state, task.desired);
+        let is = task.status.state;
+        let desired = task.desired;
         let is_right = is == goal && task.spec_version == service.spec_version;
         let is_over = is.is_terminal() || (is < TaskState::Assigned && desired > TaskState::Running);
         ensure!(is_right || is_over, "task {} of {name} is {is:?}, to be {desired:?} {}", task.id, task.status.error());

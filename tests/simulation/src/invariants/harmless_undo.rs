@@ -71,7 +71,8 @@ impl Invariant for HarmlessUndo {
                 self.sound_since.entry(task.id).or_insert_with(sys::elapsed);
             }
         }
-        let (earlier, present) = (releases::all(before)?, releases::all(state)?);
+        let earlier = releases::all(before)?;
+        let present = releases::all(state)?;
         // No user's apply writes while the newest release is being undone.
         let is_undoing = |all: &[Release]| matches!(all.last(), Some(Release { state: State::Undoing(_), .. }));
         let has_same_newest = earlier.last().map(|one| one.number) == present.last().map(|one| one.number);
@@ -129,7 +130,7 @@ impl HarmlessUndo {
             let name = &service.spec.annotations.name;
             is_own(name) && asked.get(name) == Some(&service.spec.task.containers[0].image)
         };
-        let staying = Vec::from_iter(services(state).filter(is_new));
+        let staying: Vec<_> = services(state).filter(is_new).into_iter().collect();
         let mut servers = staying.iter().filter(|service| !project::is_one_off(&service.spec.annotations.name));
         if project::is_report(&failure.service) {
             let has_flaw = |image: &String| !Program::of_image(image).works();
@@ -149,7 +150,7 @@ impl HarmlessUndo {
                 trace::reach(Situation::StalledWriterKept);
             }
         } else if !self.has_had_storage && must_return(release, failure) {
-            let names = Vec::from_iter(servers.map(|service| &service.spec.annotations.name));
+            let names: Vec<_> = servers.map(|service| &service.spec.annotations.name).into_iter().collect();
             ensure!(names.is_empty(), "{names:?} stay at the failed release {} without storage", release.number);
             trace::reach(Situation::AllServicesReturned);
         }

@@ -31,9 +31,11 @@ impl Invariant for LastRounds {
                 .filter(|recovery| recovery.last_round == Some(LastRound::Sent))
                 .and_then(|recovery| recovery.to);
             let Some((owner, standby)) = machine(record.owner).zip(to.and_then(machine)) else { continue };
-            let (name, disk) = (record.name(), &standby.containers.disk);
+            let name = record.name();
+            let disk = &standby.containers.disk;
             let copy = disk.standbys().get(name).map(|generation| generation.content);
-            let (copy, original) = (copy.or_else(|| disk.capture(name).ok()), owner.containers.disk.capture(name).ok());
+            let copy = copy.or_else(|| disk.capture(name).ok());
+            let original = owner.containers.disk.capture(name).ok();
             ensure!(copy == original, "{} has {copy:?} of {name}, but {} has {original:?}", standby.name, owner.name);
             trace::reach(Situation::LastRoundSent);
         }

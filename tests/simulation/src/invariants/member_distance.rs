@@ -35,7 +35,7 @@ impl Invariant for MemberDistance {
         let is_placed = |task: &&Task| task.node.is_some() && before.task(task.id).is_none_or(|old| old.node.is_none());
         for task in members(after).filter(is_placed) {
             let others = members(after).filter(|other| other.service == task.service && other.slot != task.slot);
-            let others = Vec::from_iter(others.filter(|other| other.node.is_some()));
+            let others: Vec<_> = others.filter(|other| other.node.is_some()).into_iter().collect();
             let Some(beside) = others.iter().find(|other| other.node == task.node && is_wanted(other)) else {
                 others.first().inspect(|_| trace::reach(Situation::MembersApart));
                 continue;
@@ -64,7 +64,7 @@ impl Invariant for MemberDistance {
         pods.for_each(|task| nodes.entry(&task.service_name).or_default().push(task.node));
         for (service, nodes) in nodes {
             let has_free = available(state).any(|node| !nodes.contains(&Some(node.id)));
-            if has_free && BTreeSet::from_iter(&nodes).len() < nodes.len() {
+            if has_free && nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() {
                 let found = findings::find(&Overview::new(&View(state.shared()), &BTreeMap::new()), &Outputs::new());
                 let is_named = found.iter().any(|finding| finding.object == Object::Service(service.clone()));
                 ensure!(is_named, "the members of {service} are on {nodes:?}, and that is no finding");

@@ -21,7 +21,9 @@ impl Invariant for NewestSnapshot {
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
         let before = std::mem::take(&mut self.newest);
         for (machine, manager) in world.managers() {
-            let (name, raft_id, newest) = (&machine.name, manager.raft_id(), machine.disk.lock().newest_snapshot());
+            let name = &machine.name;
+            let raft_id = manager.raft_id();
+            let newest = machine.disk.lock().newest_snapshot();
             if let Some((_, old)) = before.get(name).filter(|(id, _)| *id == raft_id) {
                 ensure!(*old <= newest, "{name} had a snapshot at {old:?}, and now has one at {newest:?}");
             }

@@ -45,7 +45,7 @@ impl Invariant for NoHarm {
             self.original.clear();
             return Ok(());
         };
-        let running = Vec::from_iter(world.machines.iter().flat_map(|machine| machine.containers.running()));
+        let running: Vec<_> = world.machines.iter().flat_map(|machine| machine.containers.running()).collect();
         if self.original.is_empty() {
             self.original.extend(running.iter().map(|unit| unit.task.id));
         }

@@ -47,7 +47,7 @@ pub fn check(world: &World) -> anyhow::Result<()> {
         state.nodes().values().any(|node| node.state == NodeState::Ready && node.meta.created_at < mark.meta.created_at)
     };
     let mark = state.documents().named(&restored_path()).filter(|mark| !is_back(mark)).map(|mark| &mark.path);
-    let documents = Vec::from_iter(paths.filter(|path| !is_kept(path) && Some(*path) != mark));
+    let documents: Vec<_> = paths.filter(|path| !is_kept(path) && Some(*path) != mark).into_iter().collect();
     ensure!(documents.is_empty(), "the managers have the documents {documents:?}");
     for (machine, _) in world.members() {
         let view = machine.routes.view();
@@ -67,10 +67,13 @@ pub fn check(world: &World) -> anyhow::Result<()> {
 
 /// Reads a copy of the agent's state.
 fn check_file(machine: &Machine) -> anyhow::Result<()> {
-    let (name, copy) = (&machine.name, Path::new("agent.redb"));
+    let name = &machine.name;
+    let copy = Path::new("agent.redb");
     std::fs::copy(Path::new(name).join("state/agent.redb"), copy)?;
     let (_, stored, _) = skep_agent::state::open(copy, Workers::INLINE)?;
-    let (tasks, statuses, specs) = (stored.tasks.len(), stored.statuses.len(), stored.specs.len());
+    let tasks = stored.tasks.len();
+    let statuses = stored.statuses.len();
+    let specs = stored.specs.len();
     ensure!(
         tasks + statuses == 0 && specs <= SPARE_SPECS,
         "{name} stores {tasks} tasks, {statuses} statuses, {specs} specs"

@@ -24,7 +24,8 @@ impl Invariant for OneStart {
 
     fn on_state(&mut self, _: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         for (new, old) in before.tasks().filter_map(|old| Some((after.task(old.id)?, old))) {
-            let (id, states) = (old.id, [(old.status.state, new.status.state), (old.desired, new.desired)]);
+            let id = old.id;
+            let states = [(old.status.state, new.status.state), (old.desired, new.desired)];
             ensure!(states.iter().all(|(old, new)| old <= new), "task {id} moved back: {states:?}");
             ensure!(old.node.zip(new.node).is_none_or(|(old, new)| old == new), "task {id} moved to another node");
         }

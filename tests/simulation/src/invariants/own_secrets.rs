@@ -38,6 +38,7 @@ impl Invariant for OwnSecrets {
 
 /// The secrets of the cluster whose content a machine has.
 pub fn held(machine: &Machine, state: &Observed) -> Vec<FileId> {
-    let (files, all) = (machine.containers.files(), state.secrets().values().map(|secret| FileId::Secret(secret.id)));
+    let files = machine.containers.files();
+    let all = state.secrets().values().map(|secret| FileId::Secret(secret.id));
     all.filter(|id| files.get(&[*id]).now_or_never().is_some_and(|found| found.is_ok())).collect()
 }

@@ -26,7 +26,8 @@ impl Invariant for Plans {
     /// Once a second: an error stays in the plans.
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
         for machine in world.machines.iter().filter(|_| sys::elapsed().subsec_nanos() == 0) {
-            let (name, plans) = (&machine.name, machine.routes.plans());
+            let name = &machine.name;
+            let plans = machine.routes.plans();
             let view = Arc::clone(&plans.view);
             if self.checked.insert(name.clone(), Arc::clone(&view)).is_some_and(|old| Arc::ptr_eq(&old, &view)) {
                 continue;

@@ -68,8 +68,8 @@ impl Invariant for Releases {
             if earlier.is_some_and(|earlier| earlier.content == document.content) {
                 continue;
             }
-            let (release, earlier): (Release, Option<Release>) =
-                (document.read()?, earlier.map(|one| one.read()).transpose()?);
+            let release: Release = document.read()?;
+            let earlier: Option<Release> = earlier.map(|one| one.read()).transpose()?;
             // A release with a verdict is written again when it is converted.
             if let Some(earlier) = earlier.as_ref().filter(|one| !one.state.is_open()) {
                 let verdict = |one: &Release| (one.state.word(), one.state.failure().map(ToString::to_string));

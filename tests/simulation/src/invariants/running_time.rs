@@ -31,7 +31,8 @@ impl Invariant for RunningTime {
             return Ok(());
         };
         let (at, time) = *self.began.get_or_insert((sys::elapsed(), state.now()));
-        let (passed, counted) = (sys::elapsed() - at, state.now().since(time));
+        let passed = sys::elapsed() - at;
+        let counted = state.now().since(time);
         ensure!(counted + COMMIT + 10 * ordeal.flush >= passed * 9 / 10, "it has counted {counted:?} in {passed:?}");
         Ok(())
     }

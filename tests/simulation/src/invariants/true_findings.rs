@@ -102,7 +102,7 @@ impl Invariant for TrueFindings {
         }
         let Some(found) = self.answer.lock().take() else { return Ok(()) };
         for (trouble, _) in self.troubles.iter().filter(|(_, due)| **due < sys::elapsed()) {
-            let all = || Vec::from_iter(found.iter().map(|finding| (&finding.code, &finding.object)));
+            let all = || found.iter().map(|finding| (&finding.code, &finding.object)).collect::<Vec<_>>();
             ensure!(
                 found.iter().any(|finding| trouble.is_named_by(finding, world)),
                 "none names {trouble:?}: {:?}",
@@ -189,7 +189,7 @@ fn reports_loss(finding: &Finding, volume: &str, world: &World) -> bool {
 
 /// What is wrong on the machines, whatever the managers think.
 fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
-    let running = Vec::from_iter(world.machines.iter().flat_map(|machine| machine.containers.running()));
+    let running: Vec<_> = world.machines.iter().flat_map(|machine| machine.containers.running()).collect();
     let is_returning = world.ordeal.is_none() && !world.is_calm(RETURN);
     let seems_to_run = |id| state.tasks_of_service(id).iter().any(|task| task.status.state == TaskState::Running);
     let has_completed = |service: &Service| {
@@ -207,7 +207,7 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     };
     let services = state.services().values().filter(is_missing);
     let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
-    let mut all = Vec::from_iter(services.map(|service| Trouble::outage(service)));
+    let mut all: Vec<_> = services.map(|service| Trouble::outage(service)).into_iter().collect();
     for record in state.volumes().values() {
         let wanted = record.protection().standbys;
         // An operator who removes a node gives up its unprotected volumes.

@@ -34,7 +34,8 @@ impl Invariant for UpdateParallelism {
         }
         for service in after.services().values().filter(|service| !world.is_disturbed(&service.spec.annotations.name)) {
             let Some(parallelism) = parallelism(service) else { continue };
-            let (tasks, version) = (after.tasks_of_service(service.id), service.spec_version);
+            let tasks = after.tasks_of_service(service.id);
+            let version = service.spec_version;
             // The canaries of an overtaken update all stop at once, while the stable tasks beside them keep serving.
             let serves = |task: &Task| task.desired == TaskState::Running && task.status.state == TaskState::Running;
             let is_stopped = |task: &&Task| {

@@ -77,7 +77,8 @@ impl Invariant for Volumes {
 
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Started(unit) = deed else { return Ok(()) };
-        let (here, task) = (&machine.name, unit.task.id);
+        let here = &machine.name;
+        let task = unit.task.id;
         for volume in volumes_of(&unit.spec.task) {
             let home = self.homes.get(volume).unwrap_or(here).clone();
             let (found, writes) = machine.containers.disk.found_by(task, volume);

@@ -54,8 +54,8 @@ fn backups(repository: &str) -> Vec<Backup> {
 
 /// As in a real repository, the first backup of a sequence stays.
 fn add(repository: &str, backup: Backup, data: Data) -> Backup {
-    let (mut bucket, backup) =
-        (BUCKET.lock(), Backup { id: format!("{}.{}", backup.sequence, repository.replace('/', ".")), ..backup });
+    let mut bucket = BUCKET.lock();
+    let backup = Backup { id: format!("{}.{}", backup.sequence, repository.replace('/', ".")), ..backup };
     let all = bucket.entry(repository.to_owned()).or_default();
     let at = all.binary_search_by_key(&backup.sequence, |one| one.backup.sequence).unwrap_or_else(|at| {
         all.insert(at, Stored { backup, data });

@@ -208,7 +208,8 @@ impl Runtime {
 
     /// Records the start of a container that runs, once. Its daemon may have ended before [`Executor::start`] returned.
     fn adopt(&self, unit: &TaskUnit) {
-        let (mut inner, id) = (self.inner.lock(), unit.task.id);
+        let mut inner = self.inner.lock();
+        let id = unit.task.id;
         if self.node.is_running(id.0) && !inner.running.contains_key(&id) {
             inner.running.insert(id, (unit.clone(), sys::elapsed()));
             volumes_of(&unit.spec.task).for_each(|name| self.disk.open_for(name, id));

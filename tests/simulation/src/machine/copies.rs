@@ -64,11 +64,13 @@ impl Copies {
         ADDRESSES.lock().entry(node).or_insert(address);
         *self.caller.node.lock() = Some(node);
         async move {
-            let (mut port, mut calls) = (self.caller.tcp.listen(PEERS_PORT), JoinSet::new());
+            let mut port = self.caller.tcp.listen(PEERS_PORT);
+            let mut calls = JoinSet::new();
             while let Ok((mut stream, _)) = port.accept().await {
                 let this = Arc::clone(&self);
                 calls.spawn(tokio::time::timeout(TIMEOUT, async move {
-                    let (kind, epoch) = (stream.read_u8().await?, stream.read_u64().await?);
+                    let kind = stream.read_u8().await?;
+                    let epoch = stream.read_u64().await?;
                     if let Some(answer) = this.answer(kind, epoch, NodeId(stream.read_u128().await?)) {
                         stream.write_u128(answer).await?;
                     }
@@ -272,7 +274,8 @@ struct Rounds {
 #[async_trait]
 impl Follower for Rounds {
     async fn round(&mut self) -> Result<(), TransferError> {
-        let (at, mut round) = (sys::elapsed(), Vec::new());
+        let at = sys::elapsed();
+        let mut round = Vec::new();
         for (kind, name) in (ROUND..).zip(&self.names) {
             let content = match self.caller.call(self.owner, kind, self.epoch).await? {
                 0 => Content::Empty,

@@ -134,7 +134,8 @@ impl MachineDisk {
 
     /// Loses or tears what Raft has not flushed.
     pub fn lose_power(&mut self, seed: u64) -> io::Result<()> {
-        let (memory, dir) = (mem::take(&mut self.raft), self.root.join("raft"));
+        let memory = mem::take(&mut self.raft);
+        let dir = self.root.join("raft");
         // The folder may have been removed or replaced since the manager ran.
         let files = raft_files(&dir)?;
         if files != contents(&memory)? {
@@ -146,7 +147,8 @@ impl MachineDisk {
     }
 
     pub fn image(&self) -> io::Result<Image> {
-        let (mut image, mut folders) = (Image::new(), vec![self.root.clone()]);
+        let mut image = Image::new();
+        let mut folders = vec![self.root.clone()];
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(folder)? {
                 let path = entry?.path();
@@ -199,7 +201,9 @@ impl Disk for Mirror {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        if let Some(Stall::Armed(time)) = STALL.get().filter(|_| name.ends_with(".partial")) {
+        if let Some(Stall::Armed(time)) = STALL.get()
+            && name.ends_with(".partial")
+        {
             STALL.set(Some(Stall::Next(time)));
         }
         Ok(Box::new(MirroredFile { memory: self.memory.create(name)?, file: self.folder.create(name)? }))

@@ -34,10 +34,12 @@ impl Gateway for Proxy {
     async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let routed =
             view.endpoints.values().filter(|one| one.service.is_some_and(|id| orders.services.contains_key(&id)));
-        let offered = BTreeSet::from_iter(routed.filter(|one| one.serving || one.is_canary).map(|one| one.task));
+        let offered: BTreeSet<_> =
+            routed.filter(|one| one.serving || one.is_canary).map(|one| one.task).into_iter().collect();
         let ends = |task: &TaskId| (*task, Instant::now() + Duration::from_millis(rand::random_range(0..4000)));
         self.busy.extend(self.offered.difference(&offered).map(ends));
-        (self.orders, self.offered) = (orders.clone(), offered);
+        self.orders = orders.clone();
+        self.offered = offered;
         Ok(())
     }
 

@@ -153,10 +153,11 @@ impl Host for Boot {
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
         let Membership { live, describe, inlet, stop, .. } = membership;
-        let (knocks, knocked) = (tunnel::serve(self.machine.tcp.lock().clone(), inlet), stop.clone());
+        let knocks = tunnel::serve(self.machine.tcp.lock().clone(), inlet);
+        let knocked = stop.clone();
         parts.spawn(async move { knocked.run_until_cancelled(knocks).await.unwrap_or_default() });
-        let (serve, served) =
-            (Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address), stop.clone());
+        let serve = Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address);
+        let served = stop.clone();
         parts.spawn(async move { served.run_until_cancelled(serve).await.unwrap_or_default() });
         let announce = async move {
             loop {
@@ -164,8 +165,8 @@ impl Host for Boot {
                 let volumes = self.machine.containers.volumes();
                 describe
                     .send_if_modified(|known| std::mem::replace(&mut known.local_volumes, volumes.clone()) != volumes);
-                let (disk_full, certificate_expires) =
-                    (self.machine.has_full_disk.load(Ordering::Relaxed), live.current().validity.not_after);
+                let disk_full = self.machine.has_full_disk.load(Ordering::Relaxed);
+                let certificate_expires = live.current().validity.not_after;
                 let health = disk_full.then(|| NodeHealth { disk_full, certificate_expires, ..NodeHealth::default() });
                 describe.send_if_modified(|known| std::mem::replace(&mut known.health, health.clone()) != health);
             }

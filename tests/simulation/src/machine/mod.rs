@@ -78,7 +78,8 @@ struct Daemon {
 impl Machine {
     /// Connects a machine without power. Its files are in a folder of its name, below the current one.
     pub fn new(name: String, scenario: &Scenario, sim: &mut Sim<'_>, rng: &mut StdRng) -> io::Result<Arc<Self>> {
-        let (address, slowest_flush) = (sim.lookup(&*name), if rng.random_ratio(1, 10) { 150 } else { 8 });
+        let address = sim.lookup(&*name);
+        let slowest_flush = if rng.random_ratio(1, 10) { 150 } else { 8 };
         let mut up_to = |ms| Duration::from_millis(rng.random_range(2..ms));
         let routes = Arc::new(Routes::new(up_to(100)));
         let machine = Arc::new(Self {
@@ -204,7 +205,8 @@ impl Machine {
     pub fn kill(&self) {
         self.has_stopped.store(false, Ordering::Relaxed);
         self.shuts_down.store(false, Ordering::Relaxed);
-        let (daemon, process) = (self.daemon.lock().take(), self.process.lock().take());
+        let daemon = self.daemon.lock().take();
+        let process = self.process.lock().take();
         trace::set_host(&self.name);
         // Values are dropped here, but a killed process closes no database.
         disk::without_writes(|| drop((daemon, process)));

@@ -88,7 +88,8 @@ impl Listener for Port {
 
 /// The kernel's side.
 pub async fn serve(mut calls: mpsc::Receiver<Call>) -> turmoil::Result {
-    let (mut connections, mut ports) = (JoinSet::new(), BTreeMap::new());
+    let mut connections = JoinSet::new();
+    let mut ports = BTreeMap::new();
     let own = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HOST_PORT)).await?;
     let closed = watch::Sender::new(None);
     loop {

@@ -39,7 +39,8 @@ impl Tunnel for Link {
 }
 
 pub async fn serve(tcp: Tcp, inlet: Inlet) {
-    let (mut port, mut answers) = (tcp.listen(PORT), JoinSet::new());
+    let mut port = tcp.listen(PORT);
+    let mut answers = JoinSet::new();
     while let Ok((stream, _)) = port.accept().await {
         let inlet = inlet.clone();
         answers.spawn(async move { tunnel::answer(stream, &inlet).await });

@@ -115,7 +115,8 @@ impl Volumes {
     }
 
     pub fn write(&self, name: &str) {
-        let (mut volumes, mut writes) = (self.0.volumes.lock(), WRITES.lock());
+        let mut volumes = self.0.volumes.lock();
+        let mut writes = WRITES.lock();
         let Some(volume) = volumes.get_mut(name) else { return };
         let writes = writes.entry(name.to_owned()).or_default();
         let number = writes.values().max().map_or(1, |last| last + 1);

@@ -126,7 +126,8 @@ impl Operation {
             _ => {}
         }
         let Some((machine, _)) = world.managers().choose(&mut rng) else { return };
-        let (ledger, label) = (Arc::clone(&world.ledger), format!("{self:?} at {}", machine.name));
+        let ledger = Arc::clone(&world.ledger);
+        let label = format!("{self:?} at {}", machine.name);
         machine.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
             let mut client = Client { control, ledger, node: swarm.status().node, rng, label };

@@ -49,7 +49,8 @@ pub fn join(world: &World, machine: &Machine, manager: &Machine, role: NodeRole)
     let label = format!("Join {} as {role:?} at {}", machine.name, manager.name);
     trace::note(&label);
     // A manager's agent runs before the join has succeeded, and leaves if it fails.
-    let (ledger, name) = (Arc::clone(&world.ledger), machine.name.clone());
+    let ledger = Arc::clone(&world.ledger);
+    let name = machine.name.clone();
     let may_leave = role == NodeRole::Manager && ledger.lock().left.insert(name.clone());
     machine.serve(|swarm| async move {
         let outcome = swarm.join(request).await;
@@ -87,7 +88,8 @@ pub(super) fn leave_any(world: &World, rng: &mut StdRng) {
 
 /// `docker swarm leave`, without `--force`.
 pub fn leave(world: &World, machine: &Machine, node: NodeId) {
-    let (label, ledger) = (format!("Leave {}", machine.name), Arc::clone(&world.ledger));
+    let label = format!("Leave {}", machine.name);
+    let ledger = Arc::clone(&world.ledger);
     trace::note(&label);
     machine.serve(|swarm| async move {
         let outcome = swarm.leave(false).await;
@@ -98,7 +100,8 @@ pub fn leave(world: &World, machine: &Machine, node: NodeId) {
 
 impl Client {
     pub(super) async fn set_availability(&mut self) -> Result<(), ControlError> {
-        let (node, availability) = (self.any_node().await?, pick(&Availability::ALL, &mut self.rng));
+        let node = self.any_node().await?;
+        let availability = pick(&Availability::ALL, &mut self.rng);
         self.announce(format_args!("{} {availability:?}", node.description.hostname));
         self.control.update_node(node.id, node.meta.version, NodeSpec { availability, ..node.spec.clone() }).await
     }

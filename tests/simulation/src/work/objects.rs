@@ -118,7 +118,8 @@ impl Client {
     }
 
     pub(super) async fn replace_secret(&mut self) -> Outcome {
-        let (service, name) = (self.any_service().await?, format!("s{:08x}", self.rng.random::<u32>()));
+        let service = self.any_service().await?;
+        let name = format!("s{:08x}", self.rng.random::<u32>());
         self.announce(format_args!("{name} for {}", service.spec.annotations.name));
         for old in self.control.secrets(&ObjectFilter::default()).await? {
             // The cluster refuses those in use.
@@ -144,7 +145,8 @@ impl Client {
     }
 
     pub(super) async fn apply_workload(&mut self, name: &str, replicas: Option<usize>) -> Outcome {
-        let (state, is_set) = (self.control.current_state().await?, STATEFUL_SETS.contains(&name));
+        let state = self.control.current_state().await?;
+        let is_set = STATEFUL_SETS.contains(&name);
         let path = Document::path(WORKLOADS[usize::from(is_set)], "default", name);
         let stored = state.document(&path);
         self.announce(format_args!("apply {name}"));

@@ -51,7 +51,8 @@ impl Phase {
     /// Begins it at the leader. The receiver gets a message at its success, and is closed when there is no leader.
     pub fn begin(self, world: &World, rng: StdRng) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
-        let (ledger, members) = (Arc::clone(&world.ledger), world.members().map(|(_, node)| node).collect());
+        let ledger = Arc::clone(&world.ledger);
+        let members = world.members().map(|(_, node)| node).collect();
         let homes = volumes::homes(world);
         let Some(leader) = world.leader() else { return receiver };
         leader.serve(|swarm| async move {
@@ -105,7 +106,9 @@ impl Client {
         acknowledged::read(&*self.control, &self.ledger).await?;
         let state = self.control.current_state().await?;
         for node in state.nodes() {
-            let (id, at, spec) = (node.id, node.meta.version, node.spec.clone());
+            let id = node.id;
+            let at = node.meta.version;
+            let spec = node.spec.clone();
             if members.contains(&id) {
                 self.control.update_node(id, at, NodeSpec { availability: Availability::Active, ..spec }).await?;
                 continue;

@@ -74,7 +74,8 @@ impl Project<'_> {
         ];
         let tag = specs::image(self.program(&flawed, &Program::GOOD, rng), rng).replace(':', "-");
         let storage = pick(&["./db", "./db", "./db", "./db", "./pg", "data"], rng);
-        let (image, mount) = (format!("{DATABASE}{tag}"), format!("{storage}:/data"));
+        let image = format!("{DATABASE}{tag}");
+        let mount = format!("{storage}:/data");
         json!({"image": image, "restart": "unless-stopped", "volumes": [mount]})
     }
 

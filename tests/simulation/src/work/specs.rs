@@ -60,8 +60,8 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
     let program = if mode.is_job() { Program::Completes } else { pick(&Program::GOOD, rng) };
     let container = ContainerSpec {
         image: image(program, rng),
-        mounts: Vec::from_iter(shared.or((name == "db").then_some("data")).map(|name| volume(name, rng))),
-        secrets: Vec::from_iter(secret.map(reference)),
+        mounts: shared.or((name == "db").then_some("data")).map(|name| volume(name, rng)).into_iter().collect(),
+        secrets: secret.map(reference).into_iter().collect(),
         ..ContainerSpec::default()
     };
     let networks = NETWORKS.into_iter().filter(|_| rng.random());
@@ -91,7 +91,8 @@ pub fn plain(name: &str, mode: ServiceMode, constraint: Option<String>, rng: &mu
     task.placement.constraints.extend(constraint);
     let mut endpoint = endpoint(rng);
     endpoint.ports[0].published = None;
-    let (annotations, endpoint) = (named(name), Some(endpoint));
+    let annotations = named(name);
+    let endpoint = Some(endpoint);
     ServiceSpec { annotations, task, mode, update: None, rollback: None, endpoint, order: None, storage: None }
 }
 

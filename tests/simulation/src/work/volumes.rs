@@ -66,7 +66,8 @@ impl Client {
 
     /// Nobody says that a node is off, so only a lease permits a failover.
     pub(super) async fn protect_volume(&mut self) -> Result<(), ControlError> {
-        let (control, volumes) = (Arc::clone(&self.control), self.control.state().volumes());
+        let control = Arc::clone(&self.control);
+        let volumes = self.control.state().volumes();
         let Some(name) = volumes.choose(&mut self.rng).map(|record| record.name()) else { return Ok(()) };
         let protect = control.protect()?;
         match self.rng.random_range(0..4) {

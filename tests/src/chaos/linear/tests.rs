@@ -150,10 +150,13 @@ fn long_histories_of_a_real_register_are_linearizable_and_a_forged_answer_is_det
     let mut random = crate::chaos::Random::new(5);
     for round in 0..20 {
         let mut history = Vec::new();
-        let (mut object, mut version, mut made) = (None::<(String, u64, u64)>, 0, 0);
+        let mut object = None::<(String, u64, u64)>;
+        let mut version = 0;
+        let mut made = 0;
         for tick in 0..300_u64 {
             // The operation takes effect at 100 × tick; the request starts and ends around that.
-            let (start, end) = (100 * tick + 500 - random.below(400), 100 * tick + 501 + random.below(400));
+            let start = 100 * tick + 500 - random.below(400);
+            let end = 100 * tick + 501 + random.below(400);
             version += 1;
             let step = match (random.below(10), object.clone()) {
                 (0..4, Some((id, version, value))) => Step::Seen { id, version, value },

@@ -57,7 +57,8 @@ fn for_seeds(threads: usize, compare: impl Fn(u64) -> anyhow::Result<()> + Sync)
     let seeds = std::env::var("SKEP_SEEDS").unwrap_or("0..20".into());
     let range = seeds.split_once("..").and_then(|(first, end)| first.parse().ok().zip(end.parse::<u64>().ok()));
     let (first, end) = range.expect("SKEP_SEEDS is a range");
-    let (next, failures) = (AtomicU64::new(first), AtomicU64::new(0));
+    let next = AtomicU64::new(first);
+    let failures = AtomicU64::new(0);
     let work = || {
         for seed in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < end) {
             if let Err(error) = compare(seed) {
@@ -80,7 +81,7 @@ fn enter(server: &Server, namespace: &str) -> anyhow::Result<Client> {
 
 fn compare(servers: &[Server; 2], kinds: &[Kind], seed: u64) -> anyhow::Result<()> {
     let mut random = Random::new(seed);
-    let mut kinds = Vec::from_iter(kinds);
+    let mut kinds: Vec<_> = kinds.into_iter().collect();
     let kinds = [(); KINDS_IN_A_SEQUENCE].map(|()| kinds.swap_remove(random.below(kinds.len() as u64) as usize));
     let namespace = format!("seed-{seed}");
     let mut ours = Side::new(&servers[0], &kinds, &namespace)?;
@@ -170,8 +171,9 @@ impl<'a> Side<'a> {
     fn watched(&mut self) -> anyhow::Result<Value> {
         let kind = self.kinds[0];
         let mut last = kind.base.clone();
-        (last["apiVersion"], last["kind"], last["metadata"]) =
-            (json!(kind.version), json!(kind.name), json!({"name": "last"}));
+        last["apiVersion"] = json!(kind.version);
+        last["kind"] = json!(kind.name);
+        last["metadata"] = json!({"name": "last"});
         self.client.call("POST", &kind.collection(self.namespace), JSON, &last)?;
         let mut events: BTreeMap<String, Vec<Value>> = BTreeMap::new();
         loop {

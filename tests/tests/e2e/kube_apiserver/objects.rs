@@ -61,7 +61,8 @@ fn specs(changes: &[Value]) -> Value {
 fn workloads() -> [Kind; 3] {
     let pod = |spec: Value| json!({"template": {"spec": spec}});
     let main = |mut more: Value| {
-        (more["name"], more["image"]) = ("main".into(), "app:1".into());
+        more["name"] = "main".into();
+        more["image"] = "app:1".into();
         pod(json!({"containers": [more]}))
     };
     let template =

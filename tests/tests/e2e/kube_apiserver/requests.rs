@@ -25,7 +25,8 @@ pub struct Request {
 impl Request {
     pub fn random(random: &mut Random, kinds: &[&Kind], namespace: &str) -> Self {
         let index = random.below(kinds.len() as u64) as usize;
-        let (kind, name) = (kinds[index], *random.pick(&NAMES));
+        let kind = kinds[index];
+        let name = *random.pick(&NAMES);
         let collection = kind.collection(namespace);
         let object = format!("{collection}/{name}");
         let mut change = match random.below(3) {

@@ -32,11 +32,13 @@ impl Reviewer {
         let tls = tls.with_safe_default_protocol_versions()?.with_no_client_auth();
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
         let tls = Arc::new(tls.with_single_cert(vec![own.cert.der().clone()], key)?);
-        let (listener, seen) = (TcpListener::bind((host, 0))?, Arc::<Mutex<Seen>>::default());
+        let listener = TcpListener::bind((host, 0))?;
+        let seen = Arc::<Mutex<Seen>>::default();
         let this = Self { address: listener.local_addr()?, certificate: own.cert.pem(), seen: seen.clone() };
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (tls, seen) = (tls.clone(), seen.clone());
+                let tls = tls.clone();
+                let seen = seen.clone();
                 std::thread::spawn(move || {
                     socket.set_nodelay(true)?;
                     serve(StreamOwned::new(ServerConnection::new(tls)?, socket), &seen)
@@ -61,7 +63,7 @@ fn serve(stream: impl Read + Write, seen: &Mutex<Seen>) -> anyhow::Result<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let lines = (&mut stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-        let head = Vec::from_iter(lines.map(|line| line.to_lowercase()));
+        let head: Vec<_> = lines.map(|line| line.to_lowercase()).into_iter().collect();
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).context("no length")?;
         let mut body = vec![0; length.parse()?];
         stream.read_exact(&mut body)?;

@@ -20,7 +20,8 @@ const QUIET: Duration = Duration::from_millis(1200);
 #[test]
 #[ignore = "needs root"]
 fn random_rollouts_have_the_same_pods() {
-    let (lab, ready) = (Lab::up(1, 2, &[Server::LAB_OPTION]), shared_folder());
+    let lab = Lab::up(1, 2, &[Server::LAB_OPTION]);
+    let ready = shared_folder();
     images::load_busybox(&lab);
     let (mut peer, servers) = beside(&lab);
     for node in lab.nodes() {
@@ -55,7 +56,8 @@ struct Pod {
 fn compare(servers: &[Server; 2], ready: &Path, seed: u64) -> anyhow::Result<()> {
     let mut random = Random::new(seed);
     let kind = *random.pick(&[Kind::Deployment, Kind::Deployment, Kind::StatefulSet, Kind::DaemonSet]);
-    let (settings, namespace) = (settings(kind, &mut random), &format!("seed-{seed}"));
+    let settings = settings(kind, &mut random);
+    let namespace = &format!("seed-{seed}");
     let side = |server, ready| enter(server, namespace).map(|client| Side { client, kind, namespace, ready });
     let mut sides = [side(&servers[0], Some(ready))?, side(&servers[1], None)?];
     for side in &mut sides {
@@ -73,7 +75,9 @@ fn play(
     random: &mut Random,
     history: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let (kind, mut pods, mut revision) = (sides[0].kind, agreed(sides)?, 1);
+    let kind = sides[0].kind;
+    let mut pods = agreed(sides)?;
+    let mut revision = 1;
     let mut take = |step: Step, pods: &[Pod]| {
         history.push(format!("{pods:?}: {step:?}"));
         sides.iter_mut().try_for_each(|side| side.take(step))?;
@@ -112,7 +116,7 @@ fn is_known_to_differ(kind: Kind, settings: &Value, step: Step, pods: &[Pod], re
         (Kind::StatefulSet, Step::Release(_)) => pods.last().is_some_and(|pod| !pod.is_ready),
         // Kubernetes takes the daemons of several earlier revisions in a random order.
         (Kind::DaemonSet, Step::Release(_)) => {
-            BTreeSet::from_iter(pods.iter().filter(|pod| pod.is_ready).map(|pod| pod.revision)).len() > 1
+            pods.iter().filter(|pod| pod.is_ready).map(|pod| pod.revision).collect::<BTreeSet<_>>().len() > 1
         }
         _ => false,
     }
@@ -159,10 +163,12 @@ fn workload(kind: Kind, mut spec: Value, ready: &Path) -> Value {
 
 /// Waits until both have had the same pods and the same status for a while.
 fn agreed([ours, theirs]: &mut [Side<'_>; 2]) -> anyhow::Result<Vec<Pod>> {
-    let (began, mut before) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut before = None;
     loop {
         std::thread::sleep(if before.is_some() { QUIET } else { QUIET / 3 });
-        let (found, expected) = (ours.picture()?, theirs.picture()?);
+        let found = ours.picture()?;
+        let expected = theirs.picture()?;
         if found == expected && before.as_ref() == Some(&expected) {
             return Ok(expected.0);
         }
@@ -207,10 +213,10 @@ impl Side<'_> {
                 pod["spec"].get("nodeName").or(pod["spec"].pointer(NODE)).filter(|_| self.kind == Kind::DaemonSet);
             groups.entry(node.map_or(name(pod).to_owned(), Value::to_string)).or_default().push(pod.clone());
         }
-        let mut groups = Vec::from_iter(groups.into_values());
+        let mut groups: Vec<_> = groups.into_values().collect();
         if self.kind != Kind::StatefulSet {
             groups.iter_mut().for_each(|group| group.sort_by_key(summary));
-            groups.sort_by_key(|group| Vec::from_iter(group.iter().map(summary)));
+            groups.sort_by_key(|group| group.iter().map(summary).collect::<Vec<_>>());
         }
         Ok(groups.concat())
     }

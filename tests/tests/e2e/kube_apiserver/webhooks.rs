@@ -22,7 +22,8 @@ fn random_webhooks_have_the_same_effects() {
     let reviewer = Reviewer::start(&lab.gateway()).unwrap();
     let mut widgets = objects::definition();
     let mut second = widgets["spec"]["versions"][0].clone();
-    (second["name"], second["storage"]) = ("v2".into(), false.into());
+    second["name"] = "v2".into();
+    second["storage"] = false.into();
     widgets["spec"]["versions"].as_array_mut().unwrap().push(second);
     widgets["spec"]["conversion"] = json!({"strategy": "Webhook",
         "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": reviewer.client_config("convert")}});
@@ -31,22 +32,25 @@ fn random_webhooks_have_the_same_effects() {
 }
 
 fn compare(servers: &[Server; 2], reviewer: &Reviewer, seed: u64) -> anyhow::Result<()> {
-    let (mut random, namespace) = (Random::new(seed), format!("seed-{seed}"));
+    let mut random = Random::new(seed);
+    let namespace = format!("seed-{seed}");
     let mut kinds = objects::kinds();
     kinds[0].version = *random.pick(&["example.com/v1", "example.com/v2"]);
     let kind = if random.below(3) == 0 { &kinds[0] } else { random.pick(&kinds) };
     let mut clients = [enter(&servers[0], &namespace)?, enter(&servers[1], &namespace)?];
     let mut described = String::new();
     for phase in PHASES {
-        let hooks = Vec::from_iter((0..random.below(4)).map(|number| random_hook(&mut random, phase, number, kind)));
+        let hooks: Vec<_> = (0..random.below(4)).map(|number| random_hook(&mut random, phase, number, kind)).collect();
         described += &format!("{phase}: {}\n", json!(hooks));
         clients.iter_mut().try_for_each(|client| install(client, reviewer, phase, &namespace, hooks.clone()))?;
     }
     reviewer.take();
     for step in 0..STEPS {
         let request = Request::random(&mut random, &[kind], &namespace).without_collector();
-        let ((answer, message), asked) = (request.send(&mut clients[0])?, reviews(reviewer));
-        let ((expected, expected_message), expected_asked) = (request.send(&mut clients[1])?, reviews(reviewer));
+        let (answer, message) = request.send(&mut clients[0])?;
+        let asked = reviews(reviewer);
+        let (expected, expected_message) = request.send(&mut clients[1])?;
+        let expected_asked = reviews(reviewer);
         described += &format!("step {step}, {request:?}: {}\n", expected[0]);
         let context = || format!("{described}skep: {message}\nKubernetes: {expected_message}\n");
         if is_tolerated(&answer, &expected_message) {
@@ -88,7 +92,8 @@ fn random_hook(random: &mut Random, phase: &str, number: u64, kind: &Kind) -> Va
         hook["reinvocationPolicy"] = any(json!(["Never", "IfNeeded"]));
     }
     if behaviour == "hang" {
-        (hook["timeoutSeconds"], hook["rules"][0]["operations"]) = (1.into(), json!(["DELETE"]));
+        hook["timeoutSeconds"] = 1.into();
+        hook["rules"][0]["operations"] = json!(["DELETE"]);
     }
     hook
 }
@@ -106,9 +111,11 @@ fn install(
     for hook in &mut hooks {
         hook["clientConfig"] = reviewer.client_config(&hook["name"].as_str().unwrap_or_default().replace('.', "/"));
         hook["namespaceSelector"] = json!({"matchLabels": {"kubernetes.io/metadata.name": namespace}});
-        (hook["sideEffects"], hook["admissionReviewVersions"]) = ("None".into(), json!(["v1"]));
+        hook["sideEffects"] = "None".into();
+        hook["admissionReviewVersions"] = json!(["v1"]);
     }
-    let (version, kind) = ("admissionregistration.k8s.io/v1", format!("{phase}WebhookConfiguration"));
+    let version = "admissionregistration.k8s.io/v1";
+    let kind = format!("{phase}WebhookConfiguration");
     let collection = format!("/apis/{version}/{kind}s").to_lowercase();
     client.call("DELETE", &collection, JSON, &Value::Null)?;
     let configuration =
@@ -132,7 +139,8 @@ fn install(
 fn reviews(reviewer: &Reviewer) -> Value {
     let last = |(path, mut requests): (String, Vec<Value>)| {
         let mut request = requests.pop().unwrap_or_default();
-        (request["uid"], request["userInfo"]) = (Value::Null, Value::Null);
+        request["uid"] = Value::Null;
+        request["userInfo"] = Value::Null;
         request["options"] = request["options"]["kind"].take();
         if path.starts_with("/mutating") && request["object"].is_object() {
             let is_status = request["subResource"] == "status";

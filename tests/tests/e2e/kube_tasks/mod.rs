@@ -51,7 +51,7 @@ impl<'a> Cluster<'a> {
     /// Runs a script in a pod, or a workload's pod. `pod` may begin with `-n NAMESPACE`.
     fn sh(&self, pod: &str, script: &str) -> anyhow::Result<String> {
         let words = ["exec"].into_iter().chain(pod.split(' ')).chain(["--", "sh", "-c", script]);
-        Ok(self.kubectl.run(Vec::from_iter(words).as_slice())?.trim().to_owned())
+        Ok(self.kubectl.run(words.into_iter().collect::<Vec<_>>().as_slice())?.trim().to_owned())
     }
 
     /// Waits until the script prints the text.

@@ -73,7 +73,7 @@ fn services_are_objects_of_their_own() {
     let canary = cluster.sh("client", &many("site.shop:8080")).expect("it runs").matches("canary").count();
     assert!((14..=86).contains(&canary), "{canary} of 200");
     let sticky = cluster.sh("client", &many("sticky.shop.svc:8080")).expect("it runs");
-    assert!(BTreeSet::from_iter(sticky.lines()).len() == 1 && !sticky.contains("closed"), "{sticky}");
+    assert!(sticky.lines().collect::<BTreeSet<_>>().len() == 1 && !sticky.contains("closed"), "{sticky}");
     cluster.prints("client", &get("admin.shop:8080"), "admin");
     cluster.prints("client", &get("site.shop:9000"), "closed");
     cluster.prints("client", &get("other.shop:8080"), "admin");

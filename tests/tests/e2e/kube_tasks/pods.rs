@@ -166,7 +166,7 @@ fn pods_are_debugged_and_run_for_one_command() {
     cluster.prints("web", "cat /site/index.html", "hello");
     let debug = |options: &str, script: &str| {
         let start = format!("debug web --image busybox:test --profile general --attach {options} -- sh -c");
-        cluster.kubectl.run(Vec::from_iter(start.split(' ').chain([script])).as_slice()).expect("it is debugged");
+        cluster.kubectl.run(start.split(' ').chain([script]).collect::<Vec<_>>().as_slice()).expect("it is debugged");
     };
     debug("-c near", "hostname; wget -qO- 127.0.0.1; pidof httpd || echo alone");
     cluster.shows("logs web -c near", "web hello alone");

@@ -17,7 +17,8 @@ fn path_of(variable: &str) -> String {
 /// Imports an image with PostgreSQL, Patroni and kopf. `more` are arguments of tar.
 fn load_operators(lab: &Lab, name: &str, more: &str) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (at, tree) = (dir.path().display(), path_of("OPERATORS"));
+    let at = dir.path().display();
+    let tree = path_of("OPERATORS");
     run(&format!(
         "cd {at} && mkdir -p usr/lib/locale etc tmp home/postgres var/run/postgresql && chmod 777 tmp home/postgres var/run/postgresql && \
          echo postgres:x:999:999::/home/postgres:/bin/sh >etc/passwd && ln -s /usr/lib/postgresql/$(ls {tree}/usr/lib/postgresql) pg && \
@@ -60,10 +61,12 @@ fn patroni_fails_over_with_its_own_manifest() {
 fn opentofu_plans_nothing_after_its_apply() {
     let lab = Lab::up(1, 0, &[]);
     let cluster = Cluster::new(&lab);
-    let (home, programs) = (lab.root("m1").join("tofu"), path_of("OPENTOFU"));
+    let home = lab.root("m1").join("tofu");
+    let programs = path_of("OPENTOFU");
     std::fs::create_dir(&home).unwrap();
     std::fs::write(home.join("main.tf"), include_str!("../clients/shop.tf")).unwrap();
-    let (home, config) = (home.display(), cluster.kubectl.config.display());
+    let home = home.display();
+    let config = cluster.kubectl.config.display();
     let init = format!("init -plugin-dir {programs}/plugins");
     for command in [&init, "apply -auto-approve", "plan -detailed-exitcode", "destroy -auto-approve"] {
         let script =

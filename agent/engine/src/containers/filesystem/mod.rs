@@ -29,7 +29,8 @@ impl Containers {
     /// # Errors
     /// [`ContainerError::NoSuchFile`].
     pub async fn path_stat(&self, id: ContainerId, path: &str) -> Result<PathStat, ContainerError> {
-        let (view, path) = (self.view(&self.entry(id)?, true).await?, path.to_owned());
+        let view = self.view(&self.entry(id)?, true).await?;
+        let path = path.to_owned();
         blocking(move || find(&view, &path).map(|(_, stat)| stat)).await
     }
 
@@ -38,7 +39,8 @@ impl Containers {
     /// # Errors
     /// [`ContainerError::NoSuchFile`].
     pub async fn read_files(&self, id: ContainerId, path: &str) -> Result<(PathStat, Download), ContainerError> {
-        let (view, path) = (self.view(&self.entry(id)?, true).await?, path.to_owned());
+        let view = self.view(&self.entry(id)?, true).await?;
+        let path = path.to_owned();
         let opened = view.clone();
         let (node, stat) = blocking(move || find(&opened, &path)).await?;
         let name = stat.name.clone();
@@ -62,7 +64,8 @@ impl Containers {
         options: Extraction,
     ) -> Result<(), ContainerError> {
         let entry = self.entry(id)?;
-        let (view, path) = (self.view(&entry, true).await?, path.to_owned());
+        let view = self.view(&entry, true).await?;
+        let path = path.to_owned();
         let user = Some(entry.record().process.user).filter(|user| options.to_user && !user.is_empty());
         let unpack = move |reader: UploadReader| {
             let target = writable_directory(&view, &path)?;
@@ -100,7 +103,8 @@ impl Containers {
             tracing::warn!(container.id = %entry.id, %error, "cleaning up after the last run");
         }
         entry.views.close().await;
-        let (entry, api) = (entry.clone(), self.inner.config.overlay);
+        let entry = entry.clone();
+        let api = self.inner.config.overlay;
         blocking(move || {
             if pid == 0 {
                 let opened = entry.views.open_stopped(api, &entry.record(), &entry.paths, with_mounts);

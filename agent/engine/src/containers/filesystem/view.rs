@@ -104,7 +104,8 @@ impl Views {
     ) -> io::Result<Arc<View>> {
         let target = paths.rootfs();
         let (namespace, roots) = MountNamespace::create(&target, || {
-            let (upper, work) = (paths.upper(), paths.work());
+            let upper = paths.upper();
+            let work = paths.work();
             Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &target }.mount(api)?;
             let bare = mount_namespace::bare(&target)?;
             if with_mounts {
@@ -159,7 +160,8 @@ fn mounts(record: &Record, paths: &Paths) -> Vec<ResolvedMount> {
     let files = [(etc.hostname, "/etc/hostname"), (etc.hosts, "/etc/hosts"), (etc.resolv_conf, "/etc/resolv.conf")];
     for (source, target) in files {
         if !mounts.iter().any(|mount| mount.target == target) {
-            let (target, propagation) = (target.to_owned(), String::new());
+            let target = target.to_owned();
+            let propagation = String::new();
             mounts.push(ResolvedMount {
                 kind: "bind",
                 name: String::new(),

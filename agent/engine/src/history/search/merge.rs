@@ -76,7 +76,8 @@ impl<'a> Merge<'a> {
 
     fn read_block(&mut self, block: Block, taken: usize) -> io::Result<Option<(u64, Source)>> {
         let Some((origin, selected)) = self.scanner.scan(&block)? else { return Ok(None) };
-        let (all, room) = (&self.scanner.decoder.lines, BUDGET.saturating_sub(self.waiting_bytes).max(SLICE));
+        let all = &self.scanner.decoder.lines;
+        let room = BUDGET.saturating_sub(self.waiting_bytes).max(SLICE);
         let lines = all.copy(selected.get(taken..).unwrap_or_default(), room);
         let taken = taken + lines.entries.len();
         let rest = selected.get(taken).map(|index| (all.entries[*index].at, Source::Block(block, taken)));

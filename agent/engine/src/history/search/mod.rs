@@ -104,9 +104,11 @@ impl Search {
     /// The new parts of segments, and the listed containers. Their logs are opened at the end of these parts before any
     /// block can be added or any log released.
     fn snapshot(&mut self) -> io::Result<(Vec<Part>, BTreeSet<ContainerId>)> {
-        let (query, logs) = (&self.scanner.query, &*self.logs);
+        let query = &self.scanner.query;
+        let logs = &*self.logs;
         self.history.with_catalog(logs, |catalog| {
-            let (mut parts, mut covered) = (Vec::new(), BTreeMap::new());
+            let mut parts = Vec::new();
+            let mut covered = BTreeMap::new();
             for service in catalog.services.values() {
                 // Nothing says whose a service is if all its blocks are damaged.
                 if !service.stacks.iter().any(|stack| query.selects_service(stack, &service.origin.service)) {

@@ -52,7 +52,8 @@ impl Scanner {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             file => Arc::new(file?),
         };
-        let (mut blocks, mut offset) = (Vec::new(), *from);
+        let mut blocks = Vec::new();
+        let mut offset = *from;
         while offset < segment.size {
             let Some(header) = read_header(&file, offset)? else {
                 self.sink.report_damage();

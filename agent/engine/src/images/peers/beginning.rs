@@ -40,7 +40,8 @@ impl BlobBeginning {
 
 impl Arriving for BlobBeginning {
     fn parts(&self) -> PartSet {
-        let (written, count) = (self.written.load(Ordering::Acquire), parts::count(self.size));
+        let written = self.written.load(Ordering::Acquire);
+        let count = parts::count(self.size);
         let mut here = PartSet::none(count);
         let is_complete = |part: &usize| parts::start(*part) + parts::length(self.size, *part) <= written;
         (0..count).take_while(is_complete).for_each(|part| here.insert(part));
@@ -63,7 +64,8 @@ mod tests {
     #[test]
     fn other_nodes_read_what_a_registry_has_sent() {
         let bytes: Vec<u8> = (0..2 * PART + 100).map(|at| (at % 251) as u8).collect();
-        let (digest, size) = (Digest::of(&bytes), bytes.len() as u64);
+        let digest = Digest::of(&bytes);
+        let size = bytes.len() as u64;
         let dir = tempfile::tempdir().unwrap();
         let store = ContentStore::open(dir.path()).unwrap();
         let mut partial = store.resume(digest).unwrap();

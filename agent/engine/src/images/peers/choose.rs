@@ -27,11 +27,13 @@ pub fn choose(wanted: &[usize], candidates: &[Candidate<'_>], rng: &mut impl Rng
     free.sort_by_key(|at| (candidates[*at].running, candidates[*at].parts.len()));
     let holders = |part: usize| candidates.iter().filter(|candidate| candidate.parts.contains(part)).count();
     for at in free {
-        let (mut rarest, mut best) = (usize::MAX, Vec::new());
+        let mut rarest = usize::MAX;
+        let mut best = Vec::new();
         for part in wanted.iter().copied().filter(|part| candidates[at].parts.contains(*part)) {
             let count = holders(part);
             if count < rarest {
-                (rarest, best) = (count, Vec::new());
+                rarest = count;
+                best = Vec::new();
             }
             if count == rarest {
                 best.push(part);
@@ -60,7 +62,8 @@ mod tests {
     #[test]
     fn what_the_fewest_nodes_have_comes_first() {
         let mut rng = StdRng::seed_from_u64(1);
-        let (whole, some) = (PartSet::all(10), set(&[0, 1, 2]));
+        let whole = PartSet::all(10);
+        let some = set(&[0, 1, 2]);
         let candidates =
             |first, second| [Candidate { parts: &whole, running: first }, Candidate { parts: &some, running: second }];
         assert_eq!(choose(&[0, 1, 5], &candidates(0, 2), &mut rng), Some((0, 5)));
@@ -78,7 +81,8 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(7);
         let mut have = vec![PartSet::none(PARTS); NODES];
         have[0] = PartSet::all(PARTS);
-        let (mut sent, mut rounds) = (vec![0; NODES], 0);
+        let mut sent = vec![0; NODES];
+        let mut rounds = 0;
         while !have.iter().all(PartSet::is_all) {
             rounds += 1;
             assert!(rounds < 200, "it does not end");

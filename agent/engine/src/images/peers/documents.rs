@@ -102,7 +102,8 @@ impl Images {
                 None => return Err(ImageError::NotFound(reference.into())),
             },
         };
-        let (inner, PulledDocuments { manifest, index }) = (self.0.clone(), documents);
+        let inner = self.0.clone();
+        let PulledDocuments { manifest, index } = documents;
         let manifest = blocking(move || inner.content.read(&manifest)).await?;
         if let Some(ticket) = ticket {
             self.0.sharing.admit(ticket, &manifest, index)?;

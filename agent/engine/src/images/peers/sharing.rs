@@ -72,7 +72,8 @@ impl Sharing {
         let documents = [Some(Digest::of(manifest)), Some(parsed.config.digest), index];
         let layers = parsed.layers.iter().map(|layer| layer.digest);
         let content = documents.into_iter().flatten().chain(layers).collect();
-        let (mut tickets, now) = (self.tickets.lock(), Instant::now());
+        let mut tickets = self.tickets.lock();
+        let now = Instant::now();
         tickets.retain(|_, ticket| ticket.until > now);
         tickets.insert(ticket.to_owned(), Ticket { content, until: now + VALID });
         Ok(())
@@ -137,7 +138,8 @@ impl Images {
         let sharing = &self.0.sharing;
         sharing.check(ticket, &digest)?;
         let _slot = sharing.reads.acquire().await.expect("the semaphore is never closed");
-        let (inner, arriving) = (self.0.clone(), sharing.arriving(&digest));
+        let inner = self.0.clone();
+        let arriving = sharing.arriving(&digest);
         let lease = self.0.pins.lease();
         lease.hold(digest);
         let bytes = blocking(move || {

@@ -90,7 +90,9 @@ impl Images {
         blob: &Descriptor,
         progress: &Arc<Progress>,
     ) -> Result<bool, ImageError> {
-        let (inner, digest, size) = (self.0.clone(), blob.digest, blob.size);
+        let inner = self.0.clone();
+        let digest = blob.digest;
+        let size = blob.size;
         let arriving = Arc::new(blocking(move || ArrivingBlob::open(&inner.content, digest, size)).await?);
         self.0.sharing.show(digest, &arriving);
         if !Swarm::new(nodes, arriving.clone(), digest, progress.clone()).run().await? {
@@ -102,7 +104,8 @@ impl Images {
 
 impl Swarm {
     fn new(nodes: &[Arc<dyn PeerNode>], blob: Arc<ArrivingBlob>, digest: Digest, progress: Arc<Progress>) -> Self {
-        let (count, now) = (parts::count(blob.size()), Instant::now());
+        let count = parts::count(blob.size());
+        let now = Instant::now();
         let peer = |node: &Arc<dyn PeerNode>| Peer {
             node: node.clone(),
             parts: PartSet::none(count),
@@ -111,7 +114,8 @@ impl Swarm {
             ask_at: Some(now),
         };
         let peers = nodes.iter().map(peer).collect();
-        let (answers, rng) = (FuturesUnordered::new(), rand::make_rng::<StdRng>());
+        let answers = FuturesUnordered::new();
+        let rng = rand::make_rng::<StdRng>();
         Self { blob, digest, count, peers, requested: HashMap::new(), answers, rng, progress }
     }
 
@@ -143,7 +147,9 @@ impl Swarm {
         for (at, peer) in self.peers.iter_mut().enumerate().filter(|(_, peer)| peer.ask_at.is_some_and(|at| at <= now))
         {
             peer.ask_at = None;
-            let (node, digest, count) = (peer.node.clone(), self.digest, self.count);
+            let node = peer.node.clone();
+            let digest = self.digest;
+            let count = self.count;
             self.answers.push(async move { Answer::Parts(at, node.parts(&digest, count).await) }.boxed());
         }
     }
@@ -160,7 +166,9 @@ impl Swarm {
             let Some((at, part)) = choose(&wanted, &candidates, &mut self.rng) else { return };
             self.requested.insert(part, now);
             self.peers[at].running += 1;
-            let (node, digest, blob) = (self.peers[at].node.clone(), self.digest, self.blob.clone());
+            let node = self.peers[at].node.clone();
+            let digest = self.digest;
+            let blob = self.blob.clone();
             let fetch = async move {
                 let bytes = node.part(&digest, part).await?;
                 blocking(move || blob.write(part, &bytes)).await

@@ -101,7 +101,8 @@ impl ImagePeers for Peer {
 
 #[tokio::test(start_paused = true)]
 async fn an_image_comes_from_another_node_as_it_is_there() {
-    let (here, there) = (world().await, world().await);
+    let here = world().await;
+    let there = world().await;
     let sample = Sample::new("run", &[&[("etc/a", "lower")], &[("etc/a", "upper")]]);
     there.images.load(upload(sample.docker_archive(&["app:1"]))).await.unwrap();
     let pinned = Digest::of(&there.images.share("app:1", None).await.unwrap().documents.manifest);
@@ -121,7 +122,8 @@ async fn an_image_comes_from_another_node_as_it_is_there() {
 
 #[tokio::test(start_paused = true)]
 async fn a_broken_transfer_continues_where_it_was() {
-    let (here, there) = (world().await, world().await);
+    let here = world().await;
+    let there = world().await;
     let text = "x".repeat(5000);
     let sample = Sample::new("run", &[&[("a", &text)]]);
     there.images.load(upload(sample.docker_archive(&["app:1"]))).await.unwrap();
@@ -140,7 +142,9 @@ fn large() -> Sample {
 
 #[tokio::test]
 async fn a_layer_comes_from_several_nodes_of_which_one_breaks_off() {
-    let (here, one, two) = (world().await, world().await, world().await);
+    let here = world().await;
+    let one = world().await;
+    let two = world().await;
     let sample = large();
     for there in [&one, &two] {
         there.images.load(upload(sample.docker_archive(&["app:1"]))).await.unwrap();
@@ -162,7 +166,8 @@ async fn a_layer_comes_from_several_nodes_of_which_one_breaks_off() {
 
 #[tokio::test]
 async fn damaged_content_is_fetched_again_through_a_manager() {
-    let (here, there) = (world().await, world().await);
+    let here = world().await;
+    let there = world().await;
     let sample = large();
     there.images.load(upload(sample.docker_archive(&["app:1"]))).await.unwrap();
     let peer = Peer::new(&there.images, usize::MAX, vec![Direct::new(&there.images, Conduct::Damaged)]);
@@ -174,7 +179,8 @@ async fn damaged_content_is_fetched_again_through_a_manager() {
 #[tokio::test]
 async fn only_a_ticket_opens_an_image_and_no_other() {
     let there = world().await;
-    let (app, other) = (Sample::new("run", &[&[("a", "a")]]), Sample::new("run", &[&[("b", "b")]]));
+    let app = Sample::new("run", &[&[("a", "a")]]);
+    let other = Sample::new("run", &[&[("b", "b")]]);
     there.images.load(upload(app.docker_archive(&["app:1"]))).await.unwrap();
     there.images.load(upload(other.docker_archive(&["other:1"]))).await.unwrap();
     there.images.share("app:1", Some(TICKET)).await.unwrap();

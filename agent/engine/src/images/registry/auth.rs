@@ -179,7 +179,8 @@ pub(super) async fn access_token(
 /// Asks the root of a registry's API how it authenticates.
 pub(super) async fn challenge(http: &Http, base: &Url, purpose: Purpose) -> Result<Challenge, ImageError> {
     let answer = http.send(http.client.get(base.clone())).await?;
-    let (status, registry) = (answer.status(), base.authority());
+    let status = answer.status();
+    let registry = base.authority();
     let challenges = answer.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
     match (status, challenges.filter_map(parse_challenge).next()) {
         (StatusCode::UNAUTHORIZED, Some(required)) => Ok(required),
@@ -201,7 +202,9 @@ pub(super) fn parse_challenge(header: &str) -> Option<Challenge> {
     if !scheme.eq_ignore_ascii_case("bearer") {
         return None;
     }
-    let (mut realm, mut service, mut rest) = (None, String::new(), parameters);
+    let mut realm = None;
+    let mut service = String::new();
+    let mut rest = parameters;
     while let Some((key, after)) = rest.split_once('=') {
         let after = after.trim_start();
         let (value, next) = match after.strip_prefix('"') {

@@ -55,7 +55,9 @@ impl Session {
 
     /// Converts an answer that is no success.
     pub(super) fn of_answer(&self, url: &str, status: StatusCode, body: &[u8]) -> ImageError {
-        let (reference, registry, reason) = (&self.reference, &self.access.registry, Reason::first(body));
+        let reference = &self.reference;
+        let registry = &self.access.registry;
+        let reason = Reason::first(body);
         let cause = reason.as_ref().map(Reason::text).unwrap_or_default();
         match (status, reason.as_ref().map(|reason| reason.code.as_str())) {
             (StatusCode::UNAUTHORIZED, _) => self.of_login(ImageError::Unauthorized(UNAUTHORIZED.into())),

@@ -82,11 +82,13 @@ impl FakeRegistry {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let content = Arc::new(Mutex::new(Content { login, faults, ..Content::default() }));
-        let (shared, own) = (content.clone(), address.clone());
+        let shared = content.clone();
+        let own = address.clone();
         let server = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (content, address) = (shared.clone(), own.clone());
+                let content = shared.clone();
+                let address = own.clone();
                 tokio::spawn(async move {
                     // Fails when the client disconnects.
                     let _ = serve(stream, &content, &address).await;
@@ -202,7 +204,8 @@ async fn read_request(stream: &mut BufReader<TcpStream>, content: &Mutex<Content
     }
     if request.method == "PATCH" && content.lock().faults.upload_cuts > 0 {
         content.lock().faults.upload_cuts -= 1;
-        (length, request.cut) = (length / 2, true);
+        length = length / 2;
+        request.cut = true;
     }
     request.body = vec![0; length];
     stream.read_exact(&mut request.body).await?;

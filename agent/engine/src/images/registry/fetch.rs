@@ -66,7 +66,8 @@ impl Session {
         }
         let mut first = self.url("tags/list");
         first.query_pairs_mut().append_pair("n", &TAGS_AT_ONCE.to_string());
-        let (mut url, mut tags) = (first.clone(), BTreeSet::new());
+        let mut url = first.clone();
+        let mut tags = BTreeSet::new();
         while tags.len() <= MAX_TAGS {
             let (link, body) = retrying(DOCUMENT_ATTEMPTS, || async {
                 let answer = self.request(|http| http.get(url.clone())).await?;
@@ -78,7 +79,8 @@ impl Session {
                 .map_err(|e| ImageError::Malformed(format!("malformed list of tags: {e}")))?
                 .tags
                 .unwrap_or_default();
-            let (before, after_full) = (tags.len(), page.last().filter(|_| page.len() >= TAGS_AT_ONCE).cloned());
+            let before = tags.len();
+            let after_full = page.last().filter(|_| page.len() >= TAGS_AT_ONCE).cloned();
             tags.extend(page);
             url = match (link, after_full) {
                 // A registry without pagination returns all tags each time.
@@ -170,7 +172,8 @@ impl Session {
         mut partial: Partial,
         progress: &Progress,
     ) -> Result<(Partial, Result<(), ImageError>), ImageError> {
-        let (url, start) = (self.url(&format!("blobs/{}", blob.digest)), partial.len());
+        let url = self.url(&format!("blobs/{}", blob.digest));
+        let start = partial.len();
         let request = |http: &Client| match start {
             0 => http.get(url.clone()),
             _ => http.get(url.clone()).header(RANGE, format!("bytes={start}-")),
@@ -213,7 +216,8 @@ impl Session {
         if answer.status().is_success() {
             return Ok(answer);
         }
-        let (url, status) = (shown(answer.url()), answer.status());
+        let url = shown(answer.url());
+        let status = answer.status();
         Err(self.of_answer(&url, status, &read_answer(answer, MAX_ANSWER).await.unwrap_or_default()))
     }
 

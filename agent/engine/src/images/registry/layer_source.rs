@@ -77,7 +77,8 @@ impl Images {
     ) -> Result<(), ImageError> {
         let lock = self.0.downloading.lock(layer.blob).await;
         hold.lease().hold(layer.blob);
-        let (inner, digest) = (self.0.clone(), layer.blob);
+        let inner = self.0.clone();
+        let digest = layer.blob;
         let partial = blocking(move || {
             let mut partial = inner.content.resume(digest)?;
             partial.restart()?;
@@ -174,7 +175,9 @@ impl Images {
         // Removed in the meantime.
         let gone = || ImageError::NotFound(layer.diff_id.to_string());
         let session = source.session.clone().ok_or_else(gone)?;
-        let (images, layer, hold) = (self.clone(), layer.clone(), hold.clone());
+        let images = self.clone();
+        let layer = layer.clone();
+        let hold = hold.clone();
         let mut steps = reported(|report: Reporter<PullProgress>| async move {
             let blob = Descriptor::new(&layer.media_type, layer.blob, layer.size);
             images.fetch_layer(&session, hold.lease(), &blob, layer.diff_id, &report).await

@@ -131,7 +131,7 @@ impl Registries {
                 return answer;
             };
             let Some((next, _)) = others.next() else {
-                let origins = Vec::from_iter(candidates.iter().map(|(_, origin)| origin.as_str())).join(", ");
+                let origins = candidates.iter().map(|(_, origin)| origin.as_str()).collect::<Vec<_>>().join(", ");
                 if !origins.is_empty() {
                     text.push_str(&format!(" (refused: {origins}; `skep registry login` stores a new password)"));
                 }
@@ -176,7 +176,8 @@ impl Registries {
             text.parse::<Url>().map_err(|_| ImageError::Invalid(format!("invalid registry address {text:?}")))
         };
         // First, so that the name of the folder is that of a host.
-        let (plain, secure) = (base("http")?, base("https")?);
+        let plain = base("http")?;
+        let secure = base("https")?;
         let http = Http::new(Some(self.certificates.join(registry)), !is_insecure, &caller.user_agent).await?;
         let scheme = match scheme {
             Some(scheme) => scheme,

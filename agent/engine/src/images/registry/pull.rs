@@ -67,7 +67,8 @@ impl Images {
         }
         let platform = platform.filter(|p| !p.is_empty()).map_or_else(|| Ok(Platform::host()), str::parse)?;
         let mut sources = self.0.registries.sources(&reference);
-        let (images, auth) = (self.clone(), auth.cloned());
+        let images = self.clone();
+        let auth = auth.cloned();
         // Other nodes that need the image wait for it, and read what has arrived.
         let pull = self.0.sharing.begin_pull(&reference);
         let mut plan = self.next_plan(&mut sources, &reference, &platform, auth.as_ref()).await?;
@@ -140,7 +141,9 @@ impl Images {
         platform: &Platform,
     ) -> Result<Plan, ImageError> {
         let lease = Arc::new(self.0.pins.lease());
-        let (mut wanted, mut first, mut index) = (reference.clone(), None, None);
+        let mut wanted = reference.clone();
+        let mut first = None;
+        let mut index = None;
         for _ in 0..MAX_NESTING {
             let found = match self.known_manifest(&session, &wanted, index.is_some(), &lease).await {
                 Some(known) => known,
@@ -220,7 +223,8 @@ impl Images {
     }
 
     async fn store_document(&self, bytes: Vec<u8>, lease: &Arc<Lease>) -> Result<Digest, ImageError> {
-        let (inner, lease) = (self.0.clone(), lease.clone());
+        let inner = self.0.clone();
+        let lease = lease.clone();
         blocking(move || inner.content.put(&bytes, &lease)).await
     }
 
@@ -231,7 +235,8 @@ impl Images {
         lease: &Arc<Lease>,
     ) -> Result<Vec<u8>, ImageError> {
         lease.hold(config.digest);
-        let (inner, digest) = (self.0.clone(), config.digest);
+        let inner = self.0.clone();
+        let digest = config.digest;
         if inner.content.size(&digest).is_some()
             && let Ok(known) = blocking(move || inner.content.read(&digest)).await
         {
@@ -328,7 +333,8 @@ impl Images {
         };
         let digest = layer.digest;
         for may_retry in [true, false] {
-            let (inner, size) = (self.0.clone(), layer.size);
+            let inner = self.0.clone();
+            let size = layer.size;
             let (partial, beginning) = blocking(move || {
                 let partial = inner.content.resume(digest)?;
                 let beginning = BlobBeginning::open(&inner.content, digest, size, partial.len())?;

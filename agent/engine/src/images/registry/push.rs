@@ -106,7 +106,8 @@ impl Images {
         }
         let sources = sources(&self.0.catalog.state(), tag, images.iter().map(AsRef::as_ref));
         let (access, sources) = self.push_access(tag, caller, sources).await?;
-        let (name, has_index) = (tag.tag().unwrap_or("latest"), needs_index(format, images.len()));
+        let name = tag.tag().unwrap_or("latest");
+        let has_index = needs_index(format, images.len());
         let mut last = None;
         for image in &images {
             let under = if has_index { image.record.manifest.to_string() } else { name.to_owned() };
@@ -119,7 +120,8 @@ impl Images {
         if has_index {
             let (media_type, index) = index_of(&self.0.content, &images, format)?;
             access.push_manifest(tag.repository(), name, media_type, index.as_bytes()).await?;
-            (digest, size) = (Digest::of(index.as_bytes()), index.len() as u64);
+            digest = Digest::of(index.as_bytes());
+            size = index.len() as u64;
         }
         if let ([image], [(hold, _)]) = (&images[..], drafts) {
             self.remember_digest(tag.with_digest(digest), image.clone(), hold.lease()).await?;
@@ -186,7 +188,8 @@ impl Images {
         }
         let image = self.compressed(image, &lease).await?;
         image.content().for_each(|digest| lease.hold(digest));
-        let (name, digest) = (tag.tag().unwrap_or("latest"), image.record.manifest);
+        let name = tag.tag().unwrap_or("latest");
+        let digest = image.record.manifest;
         let size = self.upload(access, tag.repository(), &image, name, sources, report).await?;
         self.remember_digest(tag.with_digest(digest), image, &lease).await?;
         report.send("", format!("{name}: digest: {digest} size: {size}")).await;
@@ -215,7 +218,8 @@ impl Images {
             result?;
         }
         drop(work);
-        let (inner, digest) = (self.0.clone(), image.record.manifest);
+        let inner = self.0.clone();
+        let digest = image.record.manifest;
         let (manifest, media_type) = blocking(move || {
             let bytes = inner.content.read(&digest)?;
             match Document::parse(&bytes)? {
@@ -268,14 +272,16 @@ impl Images {
         pushed: Arc<StoredImage>,
         lease: &Arc<Lease>,
     ) -> Result<(), ImageError> {
-        let (inner, lease) = (self.0.clone(), lease.clone());
+        let inner = self.0.clone();
+        let lease = lease.clone();
         blocking(move || {
             let _lease = lease;
             inner.catalog.update(|state| {
                 let id = pushed.record.id;
                 if let Some(known) = state.visible(id) {
                     if known.record.manifest != pushed.record.manifest {
-                        let (manifest, blobs) = (pushed.record.manifest, pushed.record.blobs.clone());
+                        let manifest = pushed.record.manifest;
+                        let blobs = pushed.record.blobs.clone();
                         let record = ImageRecord { manifest, blobs, index: None, ..known.record.clone() };
                         state.images.insert(id, Arc::new(StoredImage::new(record)?));
                     }

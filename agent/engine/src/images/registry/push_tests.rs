@@ -31,7 +31,8 @@ async fn push(
     name: &str,
     auth: Option<&RegistryAuth>,
 ) -> Result<(Vec<String>, Vec<PushedTag>), ImageError> {
-    let (mut lines, mut pushed) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut pushed = Vec::new();
     let mut stream = world.images.push(name, None, auth).await?;
     while let Some(step) = stream.next().await {
         match step? {
@@ -50,8 +51,9 @@ fn credentials(json: &str) -> RegistryAuth {
 
 #[tokio::test]
 async fn a_pulled_image_keeps_its_digest_and_its_layers_are_mounted() {
-    let (world, registry, sample) =
-        (world().await, FakeRegistry::start(Login::None, Faults::default()).await, sample());
+    let world = world().await;
+    let registry = FakeRegistry::start(Login::None, Faults::default()).await;
+    let sample = sample();
     registry.add("app", "1", &sample);
     let digest = Digest::of(&sample.manifest);
     pull(&world.images, &format!("{}/app@{digest}", registry.address)).await.unwrap();
@@ -77,8 +79,9 @@ async fn a_pulled_image_keeps_its_digest_and_its_layers_are_mounted() {
 
 #[tokio::test]
 async fn layers_made_here_are_compressed_once_and_the_image_keeps_its_id() {
-    let (world, registry, sample) =
-        (world().await, FakeRegistry::start(Login::None, Faults::default()).await, sample());
+    let world = world().await;
+    let registry = FakeRegistry::start(Login::None, Faults::default()).await;
+    let sample = sample();
     let names = ["1", "2"].map(|tag| format!("{}/app:{tag}", registry.address));
     world.images.load(upload(sample.docker_archive(&[&names[0], &names[1]]))).await.unwrap();
     // Without a tag, all are pushed.
@@ -107,7 +110,9 @@ async fn layers_made_here_are_compressed_once_and_the_image_keeps_its_id() {
 #[tokio::test]
 async fn an_interrupted_upload_continues_where_the_registry_says() {
     let faults = Faults { upload_cuts: 3, ..Faults::default() };
-    let (world, registry, sample) = (world().await, FakeRegistry::start(Login::None, faults).await, sample());
+    let world = world().await;
+    let registry = FakeRegistry::start(Login::None, faults).await;
+    let sample = sample();
     let name = format!("{}/app:1", registry.address);
     world.images.load(upload(sample.docker_archive(&[&name]))).await.unwrap();
     push(&world, &name, None).await.unwrap();
@@ -119,7 +124,9 @@ async fn an_interrupted_upload_continues_where_the_registry_says() {
 #[tokio::test]
 async fn a_push_logs_in_with_the_client_s_credentials() {
     for login in [Login::Basic, Login::Bearer] {
-        let (world, registry, sample) = (world().await, FakeRegistry::start(login, Faults::default()).await, sample());
+        let world = world().await;
+        let registry = FakeRegistry::start(login, Faults::default()).await;
+        let sample = sample();
         let name = format!("{}/app:1", registry.address);
         world.images.load(upload(sample.docker_archive(&[&name]))).await.unwrap();
         let anonymous = push(&world, &name, None).await.unwrap_err();
@@ -152,10 +159,8 @@ async fn what_cannot_be_pushed_is_refused_in_dockers_words() {
 
 #[tokio::test]
 async fn mirrors_are_tried_in_order_and_their_errors_are_not_the_client_s() {
-    let (empty, full) = (
-        FakeRegistry::start(Login::None, Faults::default()).await,
-        FakeRegistry::start(Login::None, Faults::default()).await,
-    );
+    let empty = FakeRegistry::start(Login::None, Faults::default()).await;
+    let full = FakeRegistry::start(Login::None, Faults::default()).await;
     let sample = sample();
     full.add("library/app", "1", &sample);
     let dir = tempfile::tempdir().unwrap();
@@ -171,7 +176,8 @@ async fn mirrors_are_tried_in_order_and_their_errors_are_not_the_client_s() {
 #[tokio::test]
 async fn a_refused_mount_is_followed_by_an_upload() {
     let registry = FakeRegistry::start(Login::None, Faults { refuses_mounts: true, ..Faults::default() }).await;
-    let (world, sample) = (world().await, sample());
+    let world = world().await;
+    let sample = sample();
     registry.add("base/app", "1", &sample);
     pull(&world.images, &format!("{}/base/app:1", registry.address)).await.unwrap();
     let target = format!("{}/team/app:1", registry.address);
@@ -181,7 +187,8 @@ async fn a_refused_mount_is_followed_by_an_upload() {
 }
 
 async fn draft(world: &World, platform: &str) -> (Hold, Draft) {
-    let (hold, archive) = (world.images.new_hold(), tar_of(&[("platform", platform)]));
+    let hold = world.images.new_hold();
+    let archive = tar_of(&[("platform", platform)]);
     let layer = world.images.add_layer(&hold, Box::new(move |out| Ok(out.write_all(&archive)?))).await.unwrap();
     (hold, Draft { layers: vec![layer], ..Draft::scratch(platform.parse().unwrap()) })
 }
@@ -197,8 +204,10 @@ async fn push_drafts(world: &World, drafts: &[(Hold, Draft)], name: &str, format
 
 #[tokio::test]
 async fn an_image_that_is_built_again_is_pushed_under_the_same_digest() {
-    let (world, registry) = (world().await, FakeRegistry::start(Login::None, Faults::default()).await);
-    let (drafts, plain) = ([draft(&world, "linux/amd64").await], ImageFormat::default());
+    let world = world().await;
+    let registry = FakeRegistry::start(Login::None, Faults::default()).await;
+    let drafts = [draft(&world, "linux/amd64").await];
+    let plain = ImageFormat::default();
     let mut digests = Vec::new();
     for name in ["app:1", "app:1", "other:2"].map(|name| format!("{}/{name}", registry.address)) {
         world.images.add_image(&drafts[0].0, &drafts[0].1, std::slice::from_ref(&name), &plain).await.unwrap();
@@ -212,7 +221,8 @@ async fn an_image_that_is_built_again_is_pushed_under_the_same_digest() {
 
 #[tokio::test]
 async fn an_index_gets_the_tag_once_and_everything_has_the_format() {
-    let (world, registry) = (world().await, FakeRegistry::start(Login::None, Faults::default()).await);
+    let world = world().await;
+    let registry = FakeRegistry::start(Login::None, Faults::default()).await;
     let drafts = [draft(&world, "linux/amd64").await, draft(&world, "linux/arm64").await];
     let note = |level, platform: Option<&str>, value: &str| Annotation {
         level,

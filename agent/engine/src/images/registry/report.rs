@@ -56,7 +56,9 @@ impl<T: From<PullProgress> + Send + 'static> Reporter<T> {
 
     /// Returns a function that sends byte counts, and skips those that come too fast.
     pub fn counter(&self, id: &str, status: &'static str, total: u64) -> impl Fn(u64) + Send + Sync + use<T> {
-        let (lines, id, last) = (self.lines.clone(), id.to_owned(), Mutex::new(None::<Instant>));
+        let lines = self.lines.clone();
+        let id = id.to_owned();
+        let last = Mutex::new(None::<Instant>);
         move |so_far| {
             let now = Instant::now();
             let mut last = last.lock();

@@ -61,7 +61,8 @@ impl Registries {
             repositories: Option<Vec<String>>,
         }
         let access = self.access(registry, caller, vec!["registry:catalog:*".into()]).await?;
-        let (mut found, mut last) = (Vec::new(), None::<String>);
+        let mut found = Vec::new();
+        let mut last = None::<String>;
         for _ in 0..MAX_PAGES {
             let mut url = access.url("_catalog");
             url.query_pairs_mut().append_pair("n", PAGE);

@@ -16,7 +16,9 @@ fn sample() -> Sample {
 }
 
 async fn setup(login: Login, faults: Faults) -> (World, FakeRegistry, Sample) {
-    let (world, registry, sample) = (world().await, FakeRegistry::start(login, faults).await, sample());
+    let world = world().await;
+    let registry = FakeRegistry::start(login, faults).await;
+    let sample = sample();
     registry.add("app", "1", &sample);
     (world, registry, sample)
 }
@@ -256,7 +258,8 @@ async fn the_next_credentials_are_tried_after_a_refusal_and_the_refused_ones_are
         let (world, registry, _) = setup(login, Faults::default()).await;
         let reference = format!("{}/app:1", registry.address);
         let with_stored = |password: &str| {
-            let (registry, password) = (registry.address.clone(), Confidential(password.into()));
+            let registry = registry.address.clone();
+            let password = Confidential(password.into());
             let stored = registry_auth::Login { stack: String::new(), registry, user: "user".into(), password };
             let old = auth(r#"{"username":"user","password":"old"}"#);
             registry_auth::Logins { logins: vec![stored] }.for_image(&[].into(), &reference, Some(old))

@@ -169,7 +169,8 @@ impl Access {
         let fail = |e| ImageError::io("read", &blob.path, e);
         let mut file = tokio::fs::File::open(&blob.path).await.map_err(fail)?;
         file.seek(SeekFrom::Start(start)).await.map_err(fail)?;
-        let (sent, progress) = (Arc::new(AtomicU64::new(start)), progress.clone());
+        let sent = Arc::new(AtomicU64::new(start));
+        let progress = progress.clone();
         let counter = sent.clone();
         let chunks = ReaderStream::with_capacity(file.take(blob.size - start), CHUNK).inspect_ok(move |chunk| {
             let bytes = chunk.len() as u64;

@@ -38,7 +38,8 @@ fn json_of(files: &BTreeMap<String, Vec<u8>>, path: &str) -> Value {
 #[tokio::test]
 async fn an_archive_is_an_oci_layout_and_an_archive_of_older_docker_with_each_layer_once() {
     let world = world().await;
-    let (one, two) = (sample("one", "x"), sample("two", "y"));
+    let one = sample("one", "x");
+    let two = sample("two", "y");
     world.images.load(upload(one.docker_archive(&["app:1", "app:2"]))).await.unwrap();
     world.images.load(upload(two.docker_archive(&["other:1"]))).await.unwrap();
     let files = files(&save(&world, &["app", "other:1"]).await.unwrap());
@@ -71,7 +72,8 @@ async fn an_archive_is_an_oci_layout_and_an_archive_of_older_docker_with_each_la
 
 #[tokio::test]
 async fn a_saved_image_is_loaded_with_the_same_id_and_manifest() {
-    let (first, second) = (world().await, world().await);
+    let first = world().await;
+    let second = world().await;
     let sample = sample("run", "x");
     first.images.load(upload(sample.oci_layout("docker.io/library/app:1"))).await.unwrap();
     let archive = save(&first, &["app:1"]).await.unwrap();
@@ -128,7 +130,8 @@ async fn an_image_that_is_removed_while_it_is_saved_arrives_whole() {
 #[tokio::test]
 async fn a_manifest_that_does_not_fit_the_listed_layers_is_not_taken() {
     let world = world().await;
-    let (image, other) = (sample("run", "x"), sample("run", "y"));
+    let image = sample("run", "x");
+    let other = sample("run", "y");
     let mut manifest: Value = serde_json::from_slice(&image.manifest).unwrap();
     manifest["layers"] = serde_json::from_slice::<Value>(&other.manifest).unwrap()["layers"].clone();
     let manifest = manifest.to_string().into_bytes();

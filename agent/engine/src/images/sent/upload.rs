@@ -48,7 +48,8 @@ pub fn write_layer(
         archive.begin(&header(name, bytes.len() as u64))?;
         archive.write_all(bytes)?;
     }
-    let (known, mut written) = (base.map(|base| base.listing.positions()).unwrap_or_default(), HashSet::new());
+    let known = base.map(|base| base.listing.positions()).unwrap_or_default();
+    let mut written = HashSet::new();
     for (position, (path, entry, size, digest)) in listing.files().enumerate() {
         let source: Box<dyn Read + '_> = match base.zip(known.get(&digest)) {
             Some((base, _)) if shared == layers || (shared == 1 && base.position(&digest).is_some()) => continue,
@@ -58,7 +59,10 @@ pub fn write_layer(
         let mut content = DigestReader::new(source.take(size));
         if shared == 0 || written.insert(digest) {
             let name = format!("files/{}", if shared == 0 { position.to_string() } else { digest.hex() });
-            let (mode, uid, gid, mtime) = (entry.mode, entry.uid, entry.gid, (entry.mtime, 0));
+            let mode = entry.mode;
+            let uid = entry.uid;
+            let gid = entry.gid;
+            let mtime = (entry.mtime, 0);
             archive.begin(&TarEntry { mode, uid, gid, mtime, ..header(name.as_bytes(), size) })?;
             io::copy(&mut content, &mut archive)?;
         } else {
@@ -76,9 +80,11 @@ pub fn write_layer(
 }
 
 fn read_list(upload: &mut impl Read) -> Result<Vec<u8>, ArchiveError> {
-    let (mut length, mut encoded) = ([0; 8], Vec::new());
+    let mut length = [0; 8];
+    let mut encoded = Vec::new();
     upload.read_exact(&mut length)?;
-    let (length, limit) = (u64::from_be_bytes(length), MAX_LISTING_BYTES as u64);
+    let length = u64::from_be_bytes(length);
+    let limit = MAX_LISTING_BYTES as u64;
     if length > limit {
         return Err(ArchiveError::TooLarge { limit });
     }
@@ -104,6 +110,8 @@ fn broken(reason: impl std::fmt::Display) -> ArchiveError {
 }
 
 fn header(name: &[u8], size: u64) -> TarEntry {
-    let (path, link, xattrs) = (name.to_vec(), Vec::new(), Vec::new());
+    let path = name.to_vec();
+    let link = Vec::new();
+    let xattrs = Vec::new();
     TarEntry { path, link, kind: Kind::File, mode: 0o600, uid: 0, gid: 0, mtime: (0, 0), device: (0, 0), size, xattrs }
 }

@@ -114,7 +114,7 @@ fn create(cgroups: &Cgroups, name: &str, controllers: &[&str]) -> io::Result<()>
         let Some(dir) = cgroups.dir(controller, name) else { continue };
         fs::create_dir_all(&dir)?;
         let is_enabled = |list: String| list.split_whitespace().any(|enabled| enabled == *controller);
-        let controls = Vec::from_iter(dir.ancestors().skip(1).map(|parent| parent.join("cgroup.subtree_control")));
+        let controls: Vec<_> = dir.ancestors().skip(1).map(|parent| parent.join("cgroup.subtree_control")).collect();
         // On version 2, from the root down.
         for control in controls.iter().rev().filter(|file| fs::read_to_string(file).is_ok_and(|list| !is_enabled(list)))
         {

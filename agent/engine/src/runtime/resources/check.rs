@@ -47,7 +47,8 @@ fn unsupported(what: &str, discarded: &str) -> String {
 
 fn memory(limits: &mut Limits, cgroup: &mut CgroupSettings, support: &Support, warnings: &mut Vec<String>) {
     if limits.memory > 0 && !support.memory {
-        (limits.memory, cgroup.memory_swap) = (0, -1);
+        limits.memory = 0;
+        cgroup.memory_swap = -1;
         warnings.push(unsupported("memory limit capabilities", "Limitation"));
     }
     if limits.memory > 0 && cgroup.memory_swap != -1 && !support.swap {
@@ -101,7 +102,8 @@ fn cpu(
         _ => {}
     }
     if (cgroup.cpu_period != 0 || cgroup.cpu_quota != 0) && !support.cpu_quota {
-        (cgroup.cpu_period, cgroup.cpu_quota) = (0, 0);
+        cgroup.cpu_period = 0;
+        cgroup.cpu_quota = 0;
         warnings.push("Your kernel does not support CPU CFS scheduler. CPU period/quota discarded.".to_owned());
     }
     if (cgroup.realtime_period != 0 || cgroup.realtime_runtime != 0) && !support.realtime {
@@ -112,7 +114,8 @@ fn cpu(
 
 fn cpuset(cgroup: &mut CgroupSettings, support: &Support, warnings: &mut Vec<String>) -> Result<(), String> {
     if !(support.cpuset || cgroup.cpus.is_empty() && cgroup.memory_nodes.is_empty()) {
-        (cgroup.cpus, cgroup.memory_nodes) = (String::new(), String::new());
+        cgroup.cpus = String::new();
+        cgroup.memory_nodes = String::new();
         warnings.push(unsupported("cpuset", "Cpuset"));
     }
     for (name, what, wanted, available) in [

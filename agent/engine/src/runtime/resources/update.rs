@@ -13,7 +13,8 @@ pub fn merge(config: &mut ContainerConfig, change: &ContainerUpdate) -> Result<(
     let mut limits = config.resources.limits.clone().unwrap_or_default();
     let mut cgroup = config.cgroup.clone();
     cpu(&limits, &cgroup, change)?;
-    let (old_memory, new) = (limits.memory, &change.cgroup);
+    let old_memory = limits.memory;
+    let new = &change.cgroup;
     if change.limits.memory != 0 {
         let sum = memory_and_swap(old_memory, cgroup.memory_swap);
         if change.limits.memory > sum && sum > 0 && new.memory_swap == 0 {

@@ -57,7 +57,8 @@ pub fn devices_v1(text: &str) -> Vec<DeviceUsage> {
     let one = |line: &str| {
         let mut words = line.split_whitespace();
         let (major, minor) = device(words.next()?)?;
-        let (operation, value) = (words.next()?.to_owned(), words.next()?.parse().ok()?);
+        let operation = words.next()?.to_owned();
+        let value = words.next()?.parse().ok()?;
         Some(DeviceUsage { major, minor, operation, value })
     };
     text.lines().filter_map(one).collect()

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn no_five_minutes_have_more_than_900_requests() {
-        let (mut budget, start) = (Budget::default(), Instant::now());
+        let mut budget = Budget::default();
+        let start = Instant::now();
         let mut allowed =
             |seconds| (0..600).filter(|_| budget.spend(start + Duration::from_secs(seconds)).is_ok()).count();
         assert_eq!([0, 100, 299, 300, 400].map(&mut allowed), [600, 300, 0, 600, 300]);

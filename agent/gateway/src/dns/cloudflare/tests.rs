@@ -27,7 +27,8 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
         return failure(403, 9109, "Invalid access token");
     }
     let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|sent| sent == pair);
-    let (path, mut records) = (Vec::from_iter(head.uri.path().split('/').skip(3)), records.lock());
+    let path: Vec<_> = head.uri.path().split('/').skip(3).collect();
+    let mut records = records.lock();
     let result = match (head.method.as_str(), &path[..]) {
         ("GET", ["zones"]) if has("name=example.com") => json!([{"id": ZONE, "name": "example.com"}]),
         ("GET", ["zones"]) => json!([]),
@@ -54,8 +55,10 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
 }
 
 async fn start() -> (Cloudflare, Records) {
-    let (listener, records) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Records::default());
-    let (base, shared) = (format!("http://{}/client/v4", listener.local_addr().unwrap()), Arc::clone(&records));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let records = Records::default();
+    let base = format!("http://{}/client/v4", listener.local_addr().unwrap());
+    let shared = Arc::clone(&records);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let records = Arc::clone(&shared);
@@ -79,7 +82,8 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
     ] {
         change(&base, record, step).await.unwrap();
     }
-    let (id, name) = (format!("{:032x}", 1), "_acme-challenge.example.com");
+    let id = format!("{:032x}", 1);
+    let name = "_acme-challenge.example.com";
     assert_eq!(*records.lock(), [json!({"id": id, "type": "TXT", "name": name, "content": "\"second\"", "ttl": 60})]);
 }
 
@@ -94,7 +98,8 @@ async fn a_wrong_token_and_an_unknown_zone_are_named() {
 
 #[tokio::test]
 async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
-    let ((base, records), name) = (start().await, "example.com");
+    let (base, records) = start().await;
+    let name = "example.com";
     let mail = json!({"id": "b", "type": "TXT", "name": name, "content": "v=spf1 -all"});
     let old = json!({"id": "a", "type": "A", "name": name, "content": "192.0.2.1", "proxied": true});
     records.lock().extend([old, mail.clone()]);

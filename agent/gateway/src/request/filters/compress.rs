@@ -68,7 +68,8 @@ pub fn choose(request: &HeaderMap) -> Option<Coding> {
             name.trim().eq_ignore_ascii_case(wanted).then(|| number().unwrap_or(0.0))
         })
     };
-    let (zstd, gzip) = (weight("zstd").unwrap_or(0.0), weight("gzip").or_else(|| weight("*")).unwrap_or(0.0));
+    let zstd = weight("zstd").unwrap_or(0.0);
+    let gzip = weight("gzip").or_else(|| weight("*")).unwrap_or(0.0);
     if zstd > 0.0 && zstd >= gzip { Some(Coding::Zstd) } else { (gzip > 0.0).then_some(Coding::Gzip) }
 }
 
@@ -95,7 +96,8 @@ pub fn restore_tags(request: &mut HeaderMap) -> Option<Coding> {
             if let Ok(text) = tags.to_str()
                 && text.contains(coding.tag_end())
             {
-                (*tags, found) = (value(&text.replace(coding.tag_end(), "\"")), Some(coding));
+                *tags = value(&text.replace(coding.tag_end(), "\""));
+                found = Some(coding);
             }
         }
     }

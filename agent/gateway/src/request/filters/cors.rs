@@ -60,7 +60,7 @@ impl Asked {
             headers.insert(ACCESS_CONTROL_MAX_AGE, cors.max_age.as_secs().into());
         } else if cors.has_credentials && has_wildcard(&cors.expose) {
             let names = headers.keys().map(|name| name.as_str()).filter(|name| !name.starts_with("access-control-"));
-            let names = value(&Vec::from_iter(names.chain(added.iter().map(|header| &*header.name))).join(", "));
+            let names = value(&names.chain(added.iter().map(|header| &*header.name)).collect::<Vec<_>>().join(", "));
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, names);
         } else if !cors.expose.is_empty() {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, value(&cors.expose));

@@ -50,7 +50,8 @@ pub enum Denial {
 
 /// Asks the services of all routes that share the rule, each once.
 pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) -> Result<Admission, Denial> {
-    let (mut admission, mut asked) = (Admission::default(), Vec::new());
+    let mut admission = Admission::default();
+    let mut asked = Vec::new();
     let address = selection.address(head);
     let request = address.variables();
     for route in selection.rule.routes() {
@@ -77,7 +78,7 @@ pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) ->
 /// so its open routes remove them too. Credentials prove themselves, and stay there.
 pub fn identity_headers(routes: &[Route]) -> Arc<[String]> {
     let listed = routes.iter().filter_map(Route::forward_auth).flat_map(|auth| &auth.headers).map(String::as_str);
-    let mut names = std::collections::BTreeSet::from_iter(listed);
+    let mut names: std::collections::BTreeSet<_> = listed.into_iter().collect();
     if !names.is_empty() {
         names.extend(IDENTITY);
     }
@@ -114,7 +115,8 @@ fn question(
     (auth, server): (&ForwardAuth, &Route),
 ) -> Option<Request<Upload>> {
     let (mut head, ()) = Request::get(format!("{}{}", auth.path, auth.query)).body(()).ok()?.into_parts();
-    (head.version, head.headers) = (original.version, original.headers.clone());
+    head.version = original.version;
+    head.headers = original.headers.clone();
     remove(&mut head.headers, |sent| NOT_SENT.iter().chain(&IDENTITY).any(|own| is_same_name(own, sent)));
     let has_own_host = !(server.host.is_empty() || server.host.starts_with('*') || server.host == request.host);
     head.headers.insert(HOST, if has_own_host { &server.host } else { request.authority }.try_into().ok()?);

@@ -43,7 +43,9 @@ impl ResponseFilters {
             self.cors.answer(cors, &self.filters.response_headers, headers);
         }
         // RFC 6797 section 7.2 forbids it over plain HTTP.
-        if let Some(hsts) = self.filters.hsts.as_ref().filter(|_| self.is_https) {
+        if self.is_https
+            && let Some(hsts) = self.filters.hsts.as_ref()
+        {
             headers.insert(STRICT_TRANSPORT_SECURITY, value(hsts));
         }
         set_headers(self.expanded.as_ref().unwrap_or(&self.filters.response_headers), headers);
@@ -81,7 +83,7 @@ pub fn set_headers(own: &[Header], headers: &mut HeaderMap) {
 }
 
 fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
-    for name in Vec::from_iter(headers.keys().filter(|name| is_unwanted(name.as_str())).cloned()) {
+    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().into_iter().collect::<Vec<_>>() {
         headers.remove(name);
     }
 }

@@ -36,9 +36,9 @@ impl Limiter {
             return Ok(());
         }
         let client = (&route.host, &route.path, route.is_exact, admission::client(address));
-        let limits = Vec::from_iter(filters.rates.iter().map(|rate| (self.keys.hash_one((client, rate)), rate)));
+        let limits: Vec<_> = filters.rates.iter().map(|rate| (self.keys.hash_one((client, rate)), rate)).collect();
         let mut times = self.times.lock();
-        let due = Vec::from_iter(limits.iter().map(|(key, _)| times.get(*key).map_or(now, |due| due.max(now))));
+        let due: Vec<_> = limits.iter().map(|(key, _)| times.get(*key).map_or(now, |due| due.max(now))).collect();
         let waits = limits
             .iter()
             .zip(&due)
@@ -77,7 +77,9 @@ mod tests {
 
     #[test]
     fn a_burst_passes_and_then_the_slower_rate_holds() {
-        let (limiter, route, began) = (Limiter::default(), limited("10/s burst 3, 60/m burst 4"), Instant::now());
+        let limiter = Limiter::default();
+        let route = limited("10/s burst 3, 60/m burst 4");
+        let began = Instant::now();
         let at = |millis| {
             let admitted = limiter.admit(&route, [192, 0, 2, 1].into(), began + Duration::from_millis(millis));
             admitted.err().map_or(0, |wait| wait.as_millis())
@@ -87,7 +89,9 @@ mod tests {
 
     #[test]
     fn many_clients_neither_grow_the_table_nor_free_one_that_keeps_sending() {
-        let (limiter, route, now) = (Limiter::default(), limited("1/h"), Instant::now());
+        let limiter = Limiter::default();
+        let route = limited("1/h");
+        let now = Instant::now();
         let admit = |address: IpAddr| limiter.admit(&route, address, now).is_ok();
         assert!(admit("2001:db8::1".parse().unwrap()));
         for number in 0..5 * GENERATION as u32 / 2 {

@@ -29,7 +29,8 @@ fn order() -> [ZoneKey; 2] {
 
 /// Names with between no addresses and more than the fast path supports.
 fn zones() -> Zones {
-    let (mut front, mut back) = (Zone::new("front"), Zone::new("my_back"));
+    let mut front = Zone::new("front");
+    let mut back = Zone::new("my_back");
     front.declare("web");
     for (name, count) in [("web", 1), ("tasks.web", 10), ("many", 100), ("more", 101), ("a", 40)] {
         for last in 0..count {

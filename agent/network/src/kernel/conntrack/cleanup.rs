@@ -153,7 +153,8 @@ impl Inner {
         }
         for (id, cell) in self.live.all() {
             let Some(networks) = self.state().records.get(&id).map(Record::networks) else { continue };
-            let (gone, half_open) = (due.gone.on(&networks), due.half_open.on(&networks));
+            let gone = due.gone.on(&networks);
+            let half_open = due.half_open.on(&networks);
             let selection = Selection { gone, half_open, opened: BTreeSet::new() };
             if selection.is_empty() {
                 continue;

@@ -46,7 +46,8 @@ impl Inner {
 
     /// Aborts the connections to the tasks that the view `before` had on nodes which have booted since.
     pub(crate) fn abort_rebooted(self: &Arc<Self>, before: &NetworkView, change: &Change<'_>) {
-        let (inner, dead) = (self.clone(), released_addresses::rebooted(before, change, self.state().identity.node));
+        let inner = self.clone();
+        let dead = released_addresses::rebooted(before, change, self.state().identity.node);
         if !dead.is_empty() {
             skep_io::task::spawn(async move { inner.abort_connections(&dead).await });
         }
@@ -60,7 +61,8 @@ impl Inner {
 
     /// Tries all sandboxes, and returns the first error.
     async fn abort_in_sandboxes(self: &Arc<Self>, dead: &TaskAddresses) -> Result<(), NetworkError> {
-        let (mut result, step) = (Ok(()), "abort connections to dead tasks");
+        let mut result = Ok(());
+        let step = "abort connections to dead tasks";
         for (id, cell) in self.live.all() {
             let addresses = self.state().records.get(&id).map(|record| dead.on(&record.networks())).unwrap_or_default();
             if addresses.is_empty() {
@@ -87,7 +89,7 @@ impl Inner {
             // Without a handshake there are no connections, and a request would start one.
             let status = self.netd.tunnel().await.step("read the state of the WireGuard link")?;
             let known = status.iter().flat_map(|status| &status.peers).filter(|peer| peer.handshake_ms.is_some());
-            let keys = BTreeSet::from_iter(known.map(|peer| peer.key));
+            let keys: BTreeSet<_> = known.map(|peer| peer.key).into_iter().collect();
             peers.retain(|peer| peer.wireguard.as_ref().is_some_and(|own| keys.contains(&own.key)));
         }
         let (own, infra) = {
@@ -109,7 +111,7 @@ impl Inner {
             let answered = blocking(move || {
                 let echoes = echo::echo(&inner.netns, rand::random(), &asks).step("send echo requests")?;
                 let answered = asks.iter().zip(echoes).filter(|(_, echo)| !echo.is_silent());
-                Ok::<_, NetworkError>(BTreeSet::from_iter(answered.map(|(ask, _)| ask.to)))
+                Ok::<_, NetworkError>(answered.map(|(ask, _)| ask.to).into_iter().collect::<BTreeSet<_>>())
             });
             let answered = answered.await?;
             silent.retain(|_, addresses| !addresses.iter().any(|address| answered.contains(address)));

@@ -302,7 +302,8 @@ struct Tuple {
 
 fn tuple(bytes: &[u8]) -> Option<Tuple> {
     // CTA_TUPLE_IP 1 contains the addresses; CTA_TUPLE_PROTO 2 contains CTA_PROTO_NUM 1 and CTA_PROTO_DST_PORT 3.
-    let (addresses, protocol) = (find(bytes, 1)?, find(bytes, 2)?);
+    let addresses = find(bytes, 1)?;
+    let protocol = find(bytes, 2)?;
     let v4 = |kind| Some(IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(find(addresses, kind)?).ok()?)));
     let v6 = |kind| Some(IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(find(addresses, kind)?).ok()?)));
     let address = |second: u16| v4(source_attribute(Ip::V4) + second).or_else(|| v6(source_attribute(Ip::V6) + second));
@@ -352,7 +353,9 @@ mod tests {
 
     #[test]
     fn connections_to_removed_addresses_and_untranslated_ones_to_opened_udp_ports_are_deleted() {
-        let (client, node, task) = ([192, 0, 2, 9], [192, 0, 2, 1], [100, 64, 64, 2]);
+        let client = [192, 0, 2, 9];
+        let node = [192, 0, 2, 1];
+        let task = [100, 64, 64, 2];
         let selection = Selection { gone: [IpAddr::from(task)].into(), opened: [8080].into(), ..Selection::default() };
         let is_deleted = |there, back| deletion(&connection(there, back), &selection).is_some();
         assert!(is_deleted(direction(client, node, 6, 80), direction(task, client, 6, 9)));
@@ -368,7 +371,9 @@ mod tests {
 
     #[test]
     fn a_deletion_matches_the_reply_tuple_and_not_what_the_client_sent() {
-        let (client, node, task) = ([192, 0, 2, 9], [192, 0, 2, 1], [100, 64, 64, 2]);
+        let client = [192, 0, 2, 9];
+        let node = [192, 0, 2, 1];
+        let task = [100, 64, 64, 2];
         let selection = Selection { gone: [IpAddr::from(task)].into(), ..Selection::default() };
         let back = direction(task, client, 6, 40_000);
         let attrs = deletion(&connection(direction(client, node, 6, 8080), back.clone()), &selection).unwrap();
@@ -378,7 +383,8 @@ mod tests {
 
     #[test]
     fn a_half_open_connection_is_matched_by_its_ports_unless_it_was_answered() {
-        let (client, task) = ([192, 0, 2, 9], [100, 64, 64, 2]);
+        let client = [192, 0, 2, 9];
+        let task = [100, 64, 64, 2];
         let with = |status: u32, from: [u8; 4]| {
             let mut back = Attrs::new();
             back.nest(1, |ip| {
@@ -398,7 +404,9 @@ mod tests {
 
     #[test]
     fn an_unanswered_connection_names_the_address_that_should_answer() {
-        let (client, node, task) = ([192, 0, 2, 9], [192, 0, 2, 1], [100, 64, 64, 2]);
+        let client = [192, 0, 2, 9];
+        let node = [192, 0, 2, 1];
+        let task = [100, 64, 64, 2];
         let with_status = |status: u32| {
             let mut attrs = Attrs::new();
             attrs.u32(STATUS, status);

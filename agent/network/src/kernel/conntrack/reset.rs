@@ -28,8 +28,8 @@ pub struct Sockets {
 
 impl Sockets {
     pub fn open(netns: &Netns) -> io::Result<Self> {
-        let (tracked, open) =
-            (NetlinkSocket::open(netns, Protocol::Netfilter)?, NetlinkSocket::open(netns, Protocol::Sockets)?);
+        let tracked = NetlinkSocket::open(netns, Protocol::Netfilter)?;
+        let open = NetlinkSocket::open(netns, Protocol::Sockets)?;
         Ok(Self { tracked, open })
     }
 
@@ -45,7 +45,8 @@ impl Sockets {
         let mut dump = Vec::new();
         header(&mut dump, GET, REQUEST | DUMP, 1, 0, 0, &[]);
         let tracked = self.tracked.request(&dump)?.messages;
-        let translated = BTreeSet::from_iter(tracked.iter().filter_map(|one| ends_if_answered_by(one.get(4..)?, dead)));
+        let translated: BTreeSet<_> =
+            tracked.iter().filter_map(|one| ends_if_answered_by(one.get(4..)?, dead)).collect();
         for (family, id) in all.iter().filter_map(|message| Some((*message.first()?, message.get(4..)?.first_chunk()?)))
         {
             let (local, remote) = ends(family, id);
@@ -82,8 +83,10 @@ fn ends(family: u8, id: &SocketId) -> (SocketAddr, SocketAddr) {
 
 /// The ends of a tracked TCP connection as its client sees them, if one of these addresses answers it.
 fn ends_if_answered_by(connection: &[u8], addresses: &BTreeSet<IpAddr>) -> Option<(SocketAddr, SocketAddr)> {
-    let (original, back) = (find(connection, TUPLE_ORIGINAL)?, tuple(find(connection, TUPLE_REPLY)?)?);
-    let (there, protocol) = (tuple(original)?, find(original, 2)?);
+    let original = find(connection, TUPLE_ORIGINAL)?;
+    let back = tuple(find(connection, TUPLE_REPLY)?)?;
+    let there = tuple(original)?;
+    let protocol = find(original, 2)?;
     let port = |kind| Some(u16::from_be_bytes(find(protocol, kind)?.try_into().ok()?));
     let ends = (SocketAddr::new(there.source, port(2)?), SocketAddr::new(there.destination, port(3)?));
     (addresses.contains(&back.source) && find(protocol, 1)? == [TCP]).then_some(ends)

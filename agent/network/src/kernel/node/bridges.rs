@@ -123,11 +123,13 @@ impl Inner {
             let mut state = self.state();
             let Some(bridge) = state.bridges.get_mut(name) else { return Ok(()) };
             let before = bridge.options.clone();
-            (bridge.options.isolated, bridge.options.routed) = (options.isolated, options.routed);
+            bridge.options.isolated = options.isolated;
+            bridge.options.routed = options.routed;
             if before == bridge.options {
                 return Ok(());
             }
-            let (bridge, names) = (bridge.clone(), self.config.names());
+            let bridge = bridge.clone();
+            let names = self.config.names();
             let is_on = |link: &&SandboxLink| matches!(&link.kind, LinkKind::Bridge(on) if on == name);
             let ports = state.records.values().flat_map(|record| {
                 record.links.iter().filter(is_on).map(|link| names.bridge_port(record.slot, link.number()))

@@ -209,7 +209,8 @@ impl Node {
         }
         requests.delete_mark_rule(Ip::V4, REPLIES).delete_mark_rule(Ip::V6, REPLIES);
         rtnl.send(&requests).step("delete the mesh link")?;
-        (self.mesh, self.facts) = (None, None);
+        self.mesh = None;
+        self.facts = None;
         self.tables.set(netns, Vec::new()).step("delete the node's rules")
     }
 }
@@ -302,8 +303,10 @@ impl MeshLink {
     }
 
     fn plan(&self, peers: impl Iterator<Item = MeshPeer>) -> (BTreeSet<Neighbour>, BTreeSet<Route>) {
-        let (MeshConfig { path, infra, .. }, ipv6) = (self.config, self.config.carries_ipv6());
-        let (mut entries, mut routes) = (BTreeSet::new(), BTreeSet::new());
+        let MeshConfig { path, infra, .. } = self.config;
+        let ipv6 = self.config.carries_ipv6();
+        let mut entries = BTreeSet::new();
+        let mut routes = BTreeSet::new();
         for peer in peers {
             entries.extend(peer.entries(&path, infra, ipv6));
             for (share, gateway) in peer.routes(infra, ipv6) {

@@ -81,7 +81,8 @@ impl Inner {
         let removed = node.send(Requests::new().delete_link(&link)).step("delete a link");
         netns::remove(&file).step("remove a namespace")?;
         removed?;
-        let (firewall_error, links) = (firewalls.failure().map(str::to_owned), format!("{}-*", self.config.prefix));
+        let firewall_error = firewalls.failure().map(str::to_owned);
+        let links = format!("{}-*", self.config.prefix);
         tried.map(|(out, published)| Connectivity { out, published, firewall_error, links })
     }
 

@@ -81,7 +81,8 @@ impl Inner {
         let inner = self.clone();
         let targets = blocking(move || {
             let sources = inner.state().name_sources();
-            let (view, local) = (sources.view.clone(), sources.local.values().flatten().cloned().collect::<Vec<_>>());
+            let view = sources.view.clone();
+            let local = sources.local.values().flatten().cloned().collect::<Vec<_>>();
             let index = ZoneIndex::of(sources);
             let target = |(turn, (id, netns, ports, order)): (usize, (SandboxId, Netns, DnsPorts, Vec<ZoneKey>))| {
                 let services = view.services.values().map(|service| service.name.as_str());
@@ -99,8 +100,11 @@ impl Inner {
                     if transport == Transport::Tcp && at > 0 {
                         continue;
                     }
-                    let (netns, ports) = (target.netns.clone(), target.ports);
-                    let (sandbox, name, wanted) = (target.id.to_string(), name.clone(), wanted.clone());
+                    let netns = target.netns.clone();
+                    let ports = target.ports;
+                    let sandbox = target.id.to_string();
+                    let name = name.clone();
+                    let wanted = wanted.clone();
                     asking.spawn(ask(netns, ports, sandbox, name, wanted, transport));
                 }
             }
@@ -264,7 +268,8 @@ mod tests {
 
     #[test]
     fn queries_cover_names_in_the_zones_with_the_answers_expected_from_them() {
-        let (net, bridge) = (ZoneKey::Bridge("net".into()), ZoneKey::Bridge("bridge".into()));
+        let net = ZoneKey::Bridge("net".into());
+        let bridge = ZoneKey::Bridge("bridge".into());
         let mut zone = Zone::new("net");
         for (name, last) in [("Web", 2), ("tasks.web", 10), ("tasks.web", 11), ("six", 0)] {
             match last {

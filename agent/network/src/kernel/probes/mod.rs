@@ -88,7 +88,8 @@ impl NodeNetwork {
             others.truncate(FULL_MESH);
         }
         for peers in others.chunks(MAX_PINGED_PEERS) {
-            let (inner, tunnel) = (self.inner.clone(), tunnel.clone());
+            let inner = self.inner.clone();
+            let tunnel = tunnel.clone();
             let peers: Vec<(Peer, String)> = peers.iter().map(|peer| (peer.clone(), name(peer.node))).collect();
             match blocking(move || inner.examine_paths(&peers, tunnel.as_ref())).await {
                 Ok(seen) => checks.extend(seen),
@@ -127,7 +128,8 @@ impl NodeNetwork {
                     crate::plan::encryption::plain_ports(&state.view, inner.config.vxlan_port).into_iter().next();
                 (state.identity.node.is_some(), plain)
             };
-            let (wireguard, vxlan) = (inner.config.wireguard_port, plain.unwrap_or(inner.config.vxlan_port));
+            let wireguard = inner.config.wireguard_port;
+            let vxlan = plain.unwrap_or(inner.config.vxlan_port);
             let needed = [
                 ("tcp", managing.unwrap_or(CLUSTER_PORT), "managers", managing.is_some()),
                 ("udp", wireguard, "WireGuard", in_cluster),
@@ -202,7 +204,8 @@ impl Inner {
     /// Requests an impossible link: a kernel without VXLAN refuses the type before it checks the network identifier.
     fn probe_vxlan(&self) -> io::Result<()> {
         let name = self.config.names().temporary_vxlan(1 << 24);
-        let (local, mac) = (IpAddr::V4(Ipv4Addr::LOCALHOST), None);
+        let local = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let mac = None;
         let vxlan = Vxlan { name: &name, vni: 1 << 24, local, port: 4789, mtu: 1400, proxy: false, mac };
         let mut rtnl = Rtnl::open(&self.netns)?;
         match rtnl.send(Requests::new().add_vxlan(&vxlan)) {
@@ -222,7 +225,8 @@ impl Inner {
         let inner = self.clone();
         match blocking(move || inner.node_drift()).await {
             Ok((rules, links)) => {
-                (seen.rules, seen.links) = (rules, links);
+                seen.rules = rules;
+                seen.links = links;
                 seen.namespaces = 1;
             }
             Err(error) => seen.unseen.push(unseen("node", &error).seen),
@@ -236,7 +240,9 @@ impl Inner {
         for (id, cell) in self.live.all() {
             let Ok(live) = timeout_at(until, cell.lock_owned()).await else { continue };
             let Some(record) = self.state().records.get(&id).cloned() else { continue };
-            served.extend(live.is_some().then(|| id.clone()));
+            if live.is_some() {
+                served.push(id.clone());
+            }
             let inner = self.clone();
             let looked = blocking(move || live.as_ref().map(|live| live.differences(&inner, &record)).transpose());
             seen.add(&format!("sandbox {id}"), looked.await);

@@ -59,7 +59,9 @@ impl NodeNetwork {
         let due = self.inner.due_peers(is_round);
         for peer in due.iter().filter_map(|id| view.peers.get(id)) {
             let Some(addresses) = node_addresses(infra, peer.index) else { continue };
-            let (inner, node, to) = (self.inner.clone(), peer.node, IpAddr::V4(addresses.wireguard));
+            let inner = self.inner.clone();
+            let node = peer.node;
+            let to = IpAddr::V4(addresses.wireguard);
             if !blocking(move || inner.probe_peer(node, to)).await? {
                 // The tunnel of a `skep net` that hangs carries nothing either.
                 let tunnel = timeout(NETD_TIMEOUT, self.tunnel()).await.ok().and_then(Result::ok).flatten();
@@ -122,7 +124,7 @@ impl Inner {
         sizes: impl IntoIterator<Item = u32>,
         count: u16,
     ) -> Result<Option<u32>, NetworkError> {
-        let asks = Vec::from_iter(sizes.into_iter().map(|size| EchoRequests { to, size, count }));
+        let asks: Vec<_> = sizes.into_iter().map(|size| EchoRequests { to, size, count }).collect();
         let echoes = echo(&self.netns, rand::random(), &asks).step("send echo requests")?;
         Ok(asks.iter().zip(echoes).filter(|(_, echo)| !echo.is_silent()).map(|(ask, _)| ask.size).max())
     }

@@ -40,7 +40,9 @@ impl Inner {
         };
         let mtu = self.mtu();
         let full = tunnel_mtu(tunnel_underlay(own, &all, mtu));
-        let (mut asks, mut targets, mut checks) = (Vec::new(), Vec::new(), Vec::new());
+        let mut asks = Vec::new();
+        let mut targets = Vec::new();
+        let mut checks = Vec::new();
         for (peer, name) in peers {
             let there = Underlay::of(&peer.data_path);
             let Some(addresses) = node_addresses(infra, peer.index) else { continue };

@@ -59,7 +59,8 @@ impl Inner {
         let (record, made) = loop {
             self.wait_for_networks(&spec, until).await?;
             let _permit = self.permits.acquire().await;
-            let (inner, wanted) = (self.clone(), spec.clone());
+            let inner = self.clone();
+            let wanted = spec.clone();
             let record = blocking(move || inner.reserve(wanted)).await?;
             match self.clone().make_sandbox(record.clone()).await {
                 Ok(made) => break (record, made),
@@ -100,7 +101,8 @@ impl Inner {
     }
 
     pub(crate) async fn make_sandbox(self: Arc<Self>, record: Record) -> Result<LiveSandbox, NetworkError> {
-        let (inner, wanted) = (self.clone(), record.clone());
+        let inner = self.clone();
+        let wanted = record.clone();
         let netns = blocking(move || sandbox::build(&inner, &wanted)).await?;
         let ports = self.netd.put_sandbox(record.dns(&self.config)).await;
         let dns = ports.map_err(|source| NetworkError::Names { id: record.spec.id.to_string(), source })?;
@@ -122,7 +124,8 @@ impl Inner {
     /// Adds a sandbox to the node's rules (`exists`), or removes it from them and from the records. The cost does not
     /// depend on the number of other sandboxes, unless the tables must be loaded in full.
     fn update_node_rules(&self, record: &Record, exists: bool) -> Result<(), NetworkError> {
-        let (mut node, names) = (self.node.lock(), self.config.names());
+        let mut node = self.node.lock();
+        let names = self.config.names();
         if !exists {
             // Under the lock: the next sandbox may get the same slot and address, and with them the same elements.
             self.state().records.remove(&record.spec.id);

@@ -33,7 +33,8 @@ impl State {
             };
             let kind = LinkKind::Overlay(overlay.network);
             if !is_there(&links, &kind) {
-                let (name, mac) = (free_name(&links, LINK_PREFIX), Mac::of(address.addr()));
+                let name = free_name(&links, LINK_PREFIX);
+                let mac = Mac::of(address.addr());
                 let address6 = overlay.address6.filter(|_| self.ipv6);
                 links.push(SandboxLink { name, kind, address, mac, gateway: None, address6, gateway6: None });
             }
@@ -102,13 +103,14 @@ impl State {
             }
             SharingMode::Ipvlan(mode, _) => {
                 if mode != IpvlanMode::L2 {
-                    (gateway, gateway6) =
-                        (gateway.map(|_| Ipv4Addr::UNSPECIFIED), gateway6.map(|_| Ipv6Addr::UNSPECIFIED));
+                    gateway = gateway.map(|_| Ipv4Addr::UNSPECIFIED);
+                    gateway6 = gateway6.map(|_| Ipv6Addr::UNSPECIFIED);
                 }
                 Mac([0; 6])
             }
         };
-        let (kind, address) = (LinkKind::Shared(network.name.clone()), net(address, network.subnet.prefix_len()));
+        let kind = LinkKind::Shared(network.name.clone());
+        let address = net(address, network.subnet.prefix_len());
         Ok(SandboxLink { name, kind, address, mac, gateway, address6, gateway6 })
     }
 
@@ -121,8 +123,8 @@ impl State {
         let Some(ipv6) = ipv6 else {
             return match attachment.address6 {
                 Some(address) => {
-                    let (address, reason) =
-                        (IpAddr::V6(address), "the network, the container or this node has no IPv6");
+                    let address = IpAddr::V6(address);
+                    let reason = "the network, the container or this node has no IPv6";
                     Err(NetworkError::Address { address, reason })
                 }
                 None => Ok((None, None)),
@@ -155,7 +157,8 @@ impl State {
 fn task_link(name: String, address: Ipv4Addr, gateway: Ipv4Addr, ipv6: bool) -> SandboxLink {
     let address6 = ipv6.then(|| Ipv6Net::from(twin(address)));
     let gateway6 = ipv6.then(|| twin(gateway));
-    let (kind, mac) = (LinkKind::Task, Mac::of(address));
+    let kind = LinkKind::Task;
+    let mac = Mac::of(address);
     SandboxLink { name, kind, address: net(address, 32), mac, gateway: Some(gateway), address6, gateway6 }
 }
 

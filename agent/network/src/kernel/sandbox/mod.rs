@@ -69,7 +69,8 @@ pub struct LiveSandbox {
 impl LiveSandbox {
     /// A sandbox whose rules have not been read or loaded yet.
     pub fn new(netns: Netns, dns: DnsPorts, is_registered: bool) -> Self {
-        let (sizes, listener) = (Vec::new(), ChangeListener::default());
+        let sizes = Vec::new();
+        let listener = ChangeListener::default();
         // The IPv6 table exists only if there is an IPv6 virtual address.
         let tables = if is_registered { Tables::default() } else { Tables::taking_over(Family::Ipv6, TABLE) };
         let (isolation, sticky) = Default::default();
@@ -94,7 +95,9 @@ impl LiveSandbox {
                 );
             }
         }
-        (self.view, self.isolation, self.sticky) = (view, isolation, sticky);
+        self.view = view;
+        self.isolation = isolation;
+        self.sticky = sticky;
         Ok(())
     }
 
@@ -130,7 +133,8 @@ impl LiveSandbox {
             (state.vips.clone(), state.pods.clone(), mesh_range(state.infra), state.identity.underlay().v4)
         };
         let networks = record.networks();
-        let (mut vips, relay) = (pods.vips_for(&record.spec.id, &vips), host_relay(record));
+        let mut vips = pods.vips_for(&record.spec.id, &vips);
+        let relay = host_relay(record);
         if let Some(relay) = relay {
             relay.redirect(&mut vips, node);
         }
@@ -274,7 +278,8 @@ fn make_link(
     match &link.kind {
         LinkKind::Overlay(network) => {
             let port = port_name(link.number(), record.slot);
-            let (id, sender) = (&record.spec.id, link.sender());
+            let id = &record.spec.id;
+            let sender = link.sender();
             inner.attach(*network, &Attachment { id, port, sender, link: &link.name, netns })
         }
         LinkKind::Bridge(network) => {

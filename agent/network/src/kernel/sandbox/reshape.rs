@@ -40,12 +40,14 @@ impl Inner {
             return Ok(record.sandbox(&self.config));
         }
         let until = Instant::now() + NETWORK_TIMEOUT;
-        let (mut live, mut record) = (live, record);
+        let mut live = live;
+        let mut record = record;
         let result = loop {
             if let Err(error) = self.wait_for_networks(&spec, until).await {
                 break Err(error);
             }
-            let (inner, wanted) = (self.clone(), spec.clone());
+            let inner = self.clone();
+            let wanted = spec.clone();
             let reshaped;
             (live, reshaped) = blocking(move || {
                 let result = inner.reshape_live(&mut live, record, wanted);

@@ -134,9 +134,11 @@ pub struct LastKnownCluster {
 impl LastKnownCluster {
     /// Takes the peers of a view, and returns the difference.
     pub fn set_peers(&mut self, view: &NetworkView, own: Option<NodeId>) -> PeerChange {
-        let (underlays, ipv4_only) = (peers::underlays(view, own), peers::ipv4_only(view));
+        let underlays = peers::underlays(view, own);
+        let ipv4_only = peers::ipv4_only(view);
         let change = PeerChange::between(MeshPeers(&self.peers, &self.ipv4_only), MeshPeers(&underlays, &ipv4_only));
-        (self.peers, self.ipv4_only) = (underlays, ipv4_only);
+        self.peers = underlays;
+        self.ipv4_only = ipv4_only;
         change
     }
 }

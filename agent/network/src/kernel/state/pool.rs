@@ -85,7 +85,8 @@ impl Pool<Ipv4Addr> {
     pub fn v4(subnet: Ipv4Net, gateway: Ipv4Addr, range: Ipv4Net) -> Self {
         let first = Ipv4Addr::from_bits(subnet.network().to_bits().saturating_add(1));
         let last = Ipv4Addr::from_bits(subnet.broadcast().to_bits().saturating_sub(1));
-        let (name, range) = (range.into(), (range.network().max(first), range.broadcast().min(last)));
+        let name = range.into();
+        let range = (range.network().max(first), range.broadcast().min(last));
         Self { usable: (first, last), gateway, range, name, order: Order::Lowest }
     }
 
@@ -100,7 +101,8 @@ impl Pool<Ipv6Addr> {
     pub fn v6(subnet: Ipv6Net, gateway: Ipv6Addr, range: Ipv6Net) -> Self {
         let first = Ipv6Addr::from_bits(subnet.network().to_bits().saturating_add(1));
         let last = subnet.broadcast();
-        let (name, range) = (range.into(), (range.network().max(first), range.broadcast().min(last)));
+        let name = range.into();
+        let range = (range.network().max(first), range.broadcast().min(last));
         Self { usable: (first, last), gateway, range, name, order: Order::Lowest }
     }
 }
@@ -133,7 +135,8 @@ impl State {
 
     /// A task that starts again after a reboot gets the address that the cluster knows, and no other sandbox takes it.
     pub(crate) fn task_address(&mut self, pool: Pool<Ipv4Addr>, sandbox: &str) -> Result<Ipv4Addr, NetworkError> {
-        let (mut used, task) = (self.in_use(&pool), sandbox.parse().ok());
+        let mut used = self.in_use(&pool);
+        let task = sandbox.parse().ok();
         let own = task.and_then(|task: TaskId| Ipv4Addr::of(self.view.endpoints.get(&task)?.mesh?));
         if let Some(own) = own.filter(|own| (pool.range.0..=pool.range.1).contains(own) && !used.contains(own)) {
             return Ok(own);
@@ -150,7 +153,8 @@ impl State {
 
     fn next_beside<A: Address>(&mut self, pool: Pool<A>, mut used: BTreeSet<A>) -> Result<A, NetworkError> {
         used.insert(pool.gateway);
-        let (first, last) = (pool.range.0.number(), pool.range.1.number());
+        let first = pool.range.0.number();
+        let last = pool.range.1.number();
         let cursor = self.cursors.get(&pool.name).copied().filter(|_| pool.order == Order::InTurn);
         let start = cursor.filter(|at| (first..=last).contains(at)).unwrap_or(first);
         let mut free = (start..=last).chain(first..start).filter(|number| !used.contains(&A::of_number(*number)));

@@ -25,9 +25,11 @@ impl State {
         // Those with the least choice come first, so that no other one takes their number.
         let mut order: Vec<usize> = (0..spec.host_ports.len()).collect();
         order.sort_by_key(|at| range(*at).len());
-        let (mut given, mut untried) = (spec.host_ports.clone(), HashMap::new());
+        let mut given = spec.host_ports.clone();
+        let mut untried = HashMap::new();
         for at in order {
-            let (port, range) = (spec.host_ports[at], range(at));
+            let port = spec.host_ports[at];
+            let range = range(at);
             if let (Some(IpAddr::V6(address)), false) = (port.bind, self.ipv6) {
                 let reason = "this node has no IPv6";
                 return Err(NetworkError::Address { address: IpAddr::V6(address), reason });

@@ -153,7 +153,8 @@ proptest! {
 fn the_patches_of_a_sandbox_give_the_same_tables_as_a_full_computation() {
     use crate::plan::node::{node_tables, sandbox_patches};
     let config = crate::plan::encryption::tests::config();
-    let (mut state, names) = (State { ipv6: true, ..state() }, config.names());
+    let mut state = State { ipv6: true, ..state() };
+    let names = config.names();
     state.last_known.index = Some(1);
     let mut tables = node_tables(&state.facts(&config));
     let mut follow = |state: &State, record: &Record, exists| {

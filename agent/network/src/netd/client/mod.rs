@@ -78,7 +78,8 @@ impl Client {
         let shared = Arc::new(Shared { config, zone_sync: ZoneSync::new() });
         let (watch, _) = shared.ensure().await?;
         let supervising = CancellationToken::new();
-        let (task, token) = (shared.clone(), supervising.clone());
+        let task = shared.clone();
+        let token = supervising.clone();
         skep_io::task::spawn(async move {
             tokio::select! {
                 // Checked first, so that a process that ends because of the cancellation is not started again.
@@ -253,7 +254,8 @@ impl Shared {
     /// Connects to the process, and starts it if it is not running. Returns the connection and the process id.
     async fn ensure(&self) -> Result<(UnixStream, u32), NetdError> {
         let deadline = Instant::now() + START_TIMEOUT;
-        let (mut next_start, mut pause) = (Instant::now(), MIN_RESTART_INTERVAL);
+        let mut next_start = Instant::now();
+        let mut pause = MIN_RESTART_INTERVAL;
         loop {
             let error = match timeout(ATTEMPT_TIMEOUT, self.watch()).await.map_err(io::Error::from).flatten() {
                 Ok(connected) => return Ok(connected),
@@ -263,7 +265,8 @@ impl Shared {
             if missing && Instant::now() >= next_start {
                 self.spawn().await?;
                 // On a slow machine the last one may still be starting, and each further one slows it down.
-                (next_start, pause) = (Instant::now() + pause, pause * 4);
+                next_start = Instant::now() + pause;
+                pause = pause * 4;
             }
             if Instant::now() > deadline {
                 return Err(self.no_answer(START_TIMEOUT, error));
@@ -285,7 +288,8 @@ impl Shared {
         let config = self.config.clone();
         let path = config.exe.display().to_string();
         let spawned = skep_io::task::spawn_blocking(move || {
-            let (exe, dir) = (std::path::absolute(&config.exe)?, std::path::absolute(&config.dir)?);
+            let exe = std::path::absolute(&config.exe)?;
+            let dir = std::path::absolute(&config.dir)?;
             fs::create_dir_all(&dir)?;
             let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("netd.log"))?;
             let mut command = Command::new(exe);

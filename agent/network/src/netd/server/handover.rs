@@ -25,7 +25,8 @@ impl NetdServer {
         let retained = self.tunnel.hand_over()?;
         let open: Vec<(&SandboxId, &Open)> =
             self.sandboxes.iter().filter_map(|(id, entry)| Some((id, entry.open.as_ref()?))).collect();
-        let (zones, sandboxes) = (self.snapshot(), self.served());
+        let zones = self.snapshot();
+        let sandboxes = self.served();
         let sockets = open.iter().flat_map(|(_, open)| open.server.fds()).collect();
         let open = open.iter().map(|(id, _)| (*id).clone()).collect();
         let mut device = Vec::new();
@@ -49,7 +50,10 @@ impl NetdServer {
         if let Some(handover) = self.handed_over.take() {
             self.missing = Some(handover.wanted.clone());
             match TunnelOwner::adopt(handover) {
-                Ok(owner) => (self.tunnel, self.missing) = (owner, None),
+                Ok(owner) => {
+                    self.tunnel = owner;
+                    self.missing = None;
+                }
                 Err(error) => tracing::warn!(%error, "cannot take back the WireGuard link; creating it again"),
             }
         }

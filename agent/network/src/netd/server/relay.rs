@@ -37,7 +37,8 @@ impl Relay {
         socket.set_keepalive(true)?;
         sockopt::set_tcp_keepidle(&socket, KEEPALIVE)?;
         socket.bind((Ipv6Addr::LOCALHOST, port).into())?;
-        let (stop, close) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let close = CancellationToken::new();
         tasks.spawn(close.clone().run_until_cancelled_owned(serve(socket.listen(BACKLOG)?, netns, stop.clone())));
         Ok(Self { stop, close: Some(close) })
     }

@@ -127,7 +127,8 @@ impl NetdServer {
     }
 
     pub(super) async fn write_sandboxes(&self) -> Result<(), NetdError> {
-        let (records, served) = (self.records.clone(), self.served());
+        let records = self.records.clone();
+        let served = self.served();
         write(move || records.write_sandboxes(&served)).await
     }
 }

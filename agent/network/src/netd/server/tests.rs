@@ -136,7 +136,8 @@ async fn changes_that_cannot_be_written_are_served_and_written_later() {
     let mut server = start(folder.path(), InitialState::default()).await;
     assert_eq!(server.ask(Request::PutZones(zones())).await, Reply::Done);
     // A folder with the record's temporary name makes every write fail.
-    let (journal, record) = (folder.path().join("zones.journal"), folder.path().join("zones.new"));
+    let journal = folder.path().join("zones.journal");
+    let record = folder.path().join("zones.new");
     server.journal = None;
     fs::create_dir(&record).unwrap();
     assert_eq!(server.ask(update(1, 2, "a")).await, Reply::Done);

@@ -69,7 +69,8 @@ impl NetdServer {
     }
 
     pub(super) async fn write_zones(&mut self) -> Result<(), NetdError> {
-        let (records, snapshot) = (self.records.clone(), self.snapshot());
+        let records = self.records.clone();
+        let snapshot = self.snapshot();
         // After a failure there must be no journal: it could not be applied to the record.
         self.journal = None;
         self.journal = Some(write(move || records.write_zones(&snapshot)).await?);

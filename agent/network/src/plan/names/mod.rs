@@ -147,7 +147,8 @@ impl ZoneIndex {
 
 /// The addresses of a name on a network of the cluster, as the managers describe it.
 pub fn addresses_of(view: &NetworkView, network: NetworkId, name: &str) -> BTreeSet<IpAddr> {
-    let (zone, mut found) = (ZoneKey::Overlay(network), BTreeSet::new());
+    let zone = ZoneKey::Overlay(network);
+    let mut found = BTreeSet::new();
     let mut add = |key: &ZoneKey, it: DnsRecord<'_>| {
         if *key == zone && it.name.eq_ignore_ascii_case(name) {
             found.extend(it.to.map(|(address, _)| address));
@@ -177,7 +178,8 @@ fn update(zones: &mut RefCounts, before: &Sources, after: &Sources) {
         }
     }
     for id in &change.services {
-        let (old, now) = (before.view.services.get(id), after.view.services.get(id));
+        let old = before.view.services.get(id);
+        let now = after.view.services.get(id);
         if records::has_same_records(old, now) {
             continue;
         }
@@ -197,7 +199,8 @@ fn update(zones: &mut RefCounts, before: &Sources, after: &Sources) {
     }
     let sandboxes: BTreeSet<&SandboxId> = before.local.keys().chain(after.local.keys()).collect();
     for id in sandboxes {
-        let (old, now) = (before.local.get(id), after.local.get(id));
+        let old = before.local.get(id);
+        let now = after.local.get(id);
         if old != now {
             old.into_iter().flatten().for_each(|local| records::local(local, &mut |key, it| remove(zones, key, it)));
             now.into_iter().flatten().for_each(|local| records::local(local, &mut |key, it| add(zones, key, it)));

@@ -54,7 +54,8 @@ pub fn service(service: &ServiceView, add: &mut impl FnMut(&ZoneKey, DnsRecord<'
 /// Records of a task, including its part in the names of its service.
 pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl FnMut(&ZoneKey, DnsRecord<'_>)) {
     for attachment in &task.addresses {
-        let (network, address) = (attachment.network, attachment.address.addr());
+        let network = attachment.network;
+        let address = attachment.address.addr();
         let zone = ZoneKey::Overlay(network);
         // A draining task keeps its own names, because it is still reachable. It only gets no new connections through
         // the service.

@@ -269,7 +269,8 @@ fn large(services: u128) -> Sources {
 fn numbered(number: u128, service: Option<ServiceId>) -> EndpointView {
     let address = IpNet::new(Ipv4Addr::from(0x0b00_0000 + u32::try_from(number).unwrap()).into(), 8).unwrap();
     let attached = EndpointAddress { network: network(1), address, aliases: Vec::new(), names: Vec::new() };
-    let (task, name) = (TaskId(number), format!("task{number}"));
+    let task = TaskId(number);
+    let name = format!("task{number}");
     EndpointView {
         task,
         service,

@@ -71,7 +71,7 @@ impl Pods {
             templates.any(|template| template.has_host_relay)
         });
         let relays = with_any.flat_map(|one| one.pods.values().filter(|pod| one.workload(pod).has_host_relay));
-        let addresses = BTreeSet::from_iter(relays.filter_map(|pod| pod.address));
+        let addresses: BTreeSet<_> = relays.filter_map(|pod| pod.address).collect();
         (!addresses.is_empty()).then_some(Allowed { peers: Peers::Pods(addresses), ports: None })
     }
 
@@ -168,14 +168,17 @@ fn chain(
     let mut rules = vec![Rule::of(ip).established()];
     rules.extend(always);
     // Neighbour discovery. Kubernetes leaves protocols without ports undefined.
-    rules.extend((ip == Ip::V6).then(|| Rule::of(ip).protocol(ip.icmp())));
+    if ip == Ip::V6 {
+        rules.push(Rule::of(ip).protocol(ip.icmp()));
+    }
     for (position, Allowed { peers, ports }) in allowed.iter().enumerate() {
         let peer = match peers {
             Peers::Any => Rule::of(ip),
             Peers::Range(range) if Ip::of_net(range) == ip => in_range(Rule::of(ip), *range),
             Peers::Range(_) => continue,
             Peers::Pods(addresses) => {
-                let (name, mut set) = (format!("{name}-{position}"), Set::of([ip.field()]));
+                let name = format!("{name}-{position}");
+                let mut set = Set::of([ip.field()]);
                 addresses
                     .iter()
                     .filter(|address| Ip::of(**address) == ip)

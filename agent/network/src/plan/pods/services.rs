@@ -33,7 +33,8 @@ impl Pods {
 
     /// Updates `vips` for the namespaces with these names, which were as in `before`. Returns the differences.
     pub fn update_vips(&self, before: &Self, names: &BTreeSet<String>, vips: &mut Vips) -> Changed {
-        let (known, mut changed) = (vips.clone(), Changed::new());
+        let known = vips.clone();
+        let mut changed = Changed::new();
         let earlier = names.iter().filter_map(|name| before.namespaces.get(name));
         for key in earlier.flat_map(|namespace| &namespace.spec.services).filter_map(|service| before.key(service)) {
             changed.entry(key).or_insert_with(|| (vips.remove(&key), None));

@@ -36,7 +36,8 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
     );
     let mut namespace = Namespace { name: "shop".into(), ..Namespace::default() };
     for (id, own) in [(ServiceId(0), "a"), (ServiceId(1), "b")] {
-        let (name, (virtual_ips, aliases, ports, redirects)) = (format!("shop_{own}"), Default::default());
+        let name = format!("shop_{own}");
+        let (virtual_ips, aliases, ports, redirects) = Default::default();
         namespace.workloads.push(Workload { service: name.clone(), labels: app(own), ..Workload::default() });
         view.services
             .insert(id, ServiceView { id, name, mode: EndpointMode::Vip, virtual_ips, aliases, ports, redirects });
@@ -54,10 +55,13 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
     namespace.policies.push(Policy { pods: Selector::of_labels(app("a")), ingress: Some(Vec::new()), egress: None });
     view.namespaces.insert("shop".into(), Arc::new(namespace));
     for (number, serving) in tasks {
-        let (task, service) = (TaskId((*number).into()), Some(ServiceId((number % 2).into())));
+        let task = TaskId((*number).into());
+        let service = Some(ServiceId((number % 2).into()));
         let address = format!("10.42.1.{number}/15").parse().unwrap();
         let addresses = vec![EndpointAddress { network: NET, address, aliases: Vec::new(), names: Vec::new() }];
-        let (node, name, serving) = (NodeId(1), format!("shop_x.{number}.id"), *serving);
+        let node = NodeId(1);
+        let name = format!("shop_x.{number}.id");
+        let serving = *serving;
         view.endpoints.insert(
             task,
             EndpointView {
@@ -78,7 +82,8 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
 }
 
 fn whole(view: &NetworkView, known: &Vips) -> (Pods, Vips) {
-    let (pods, mut vips) = (Pods::of(view, &Backends::of(view)), Vips::new());
+    let pods = Pods::of(view, &Backends::of(view));
+    let mut vips = Vips::new();
     pods.add_vips(&mut vips, known, view, INFRA.into());
     (pods, vips)
 }
@@ -104,15 +109,18 @@ fn the_name_of_a_member_has_the_address_of_its_holder_alone() {
         let mut view = view(&[(2, serving[0]), (4, serving[1])], "a");
         let namespace = Arc::make_mut(&mut view.namespaces["shop"]);
         let workload = &mut namespace.workloads[0];
-        (workload.has_members, workload.hostname, workload.subdomain) = (true, "a".into(), "all".into());
+        workload.has_members = true;
+        workload.hostname = "a".into();
+        workload.subdomain = "all".into();
         namespace.services[1].publishes_unready = true;
         for (task, spec_version) in [(2, 9), (4, 5)] {
             let endpoint = &mut view.endpoints[&TaskId(task)];
-            (endpoint.name, endpoint.spec_version) = ("shop_a.1.id".into(), spec_version);
+            endpoint.name = "shop_a.1.id".into();
+            endpoint.spec_version = spec_version;
         }
         let names = Pods::of(&view, &Backends::of(&view)).names_in("shop");
         for name in ["a-0.all.shop", "all.shop"] {
-            let addresses = BTreeSet::from_iter(names.iter().filter(|(own, _)| own == name).map(|(_, at)| *at));
+            let addresses: BTreeSet<_> = names.iter().filter(|(own, _)| own == name).map(|(_, at)| *at).collect();
             assert_eq!(addresses, [Some(IpAddr::from([10, 42, 1, holder]))].into(), "{name} {serving:?}");
         }
     }
@@ -124,7 +132,11 @@ fn the_resolver_has_a_name_until_a_stored_service_takes_it() {
     let mut index = ZoneIndex::of(sources(&view));
     let addresses = |view: &NetworkView| {
         let names = Pods::of(view, &Backends::of(view)).names_in("kube-system").into_iter();
-        Vec::from_iter(names.filter(|(name, _)| name == "kube-dns.kube-system.svc.cluster.local").map(|name| name.1))
+        names
+            .filter(|(name, _)| name == "kube-dns.kube-system.svc.cluster.local")
+            .map(|name| name.1)
+            .into_iter()
+            .collect::<Vec<_>>()
     };
     assert!(index.zones()[&ZoneKey::Overlay(NET)].known("kube-dns.kube-system.svc.cluster.local").is_some());
     assert_eq!(addresses(&view), [Some([10, 43, 0, 0].into())]);
@@ -145,11 +157,13 @@ fn policies_treat_a_pod_on_the_nodes_network_as_its_node() {
         Some(vec![PolicyRule { peers: vec![peer], ports: Vec::new() }])
     };
     let policy = &mut Arc::make_mut(&mut view.namespaces["shop"]).policies[0];
-    (policy.ingress, policy.egress) = (to_b(), Some(Vec::new()));
+    policy.ingress = to_b();
+    policy.egress = Some(Vec::new());
     let only_from_b = isolation(&view);
     let namespace = Arc::make_mut(&mut view.namespaces["shop"]);
     namespace.workloads[1].has_host_relay = true;
-    (namespace.policies[0].ingress, namespace.policies[0].egress) = (Some(Vec::new()), to_b());
+    namespace.policies[0].ingress = Some(Vec::new());
+    namespace.policies[0].egress = to_b();
     assert_eq!(isolation(&view), only_from_b);
 }
 
@@ -172,9 +186,11 @@ proptest! {
         steps in prop::collection::vec((prop::collection::vec((0..8u8, any::<bool>()), 0..8), "[abc]"), 1..6),
     ) {
         let mut before = view(&[], "a");
-        let ((mut pods, mut vips), mut index) = (whole(&before, &Vips::new()), ZoneIndex::of(sources(&before)));
+        let (mut pods, mut vips) = whole(&before, &Vips::new());
+let mut index = ZoneIndex::of(sources(&before));
         for (tasks, selected) in steps {
-            let (after, known) = (view(&tasks, &selected), pods.clone());
+            let after = view(&tasks, &selected);
+let known = pods.clone();
             let names = pods.update((&before, &after), &Backends::of(&after), &Change::between(&before, &after));
             pods.update_vips(&known, &names, &mut vips);
             index.update(sources(&after));
@@ -183,8 +199,8 @@ proptest! {
             prop_assert_eq!(index.zones(), fresh.zones());
 
             let is_selected = |task: &&EndpointView| task.serving && ["a", "b"][usize::from(task.task.0 % 2 == 1)] == selected;
-            let expected = BTreeSet::from_iter(after.endpoints.values().filter(is_selected).map(|task| task.addresses[0].address.addr()));
-            prop_assert_eq!(BTreeSet::from_iter(vips[&(NET, [10, 43, 0, 9].into())].tasks.clone()), expected);
+            let expected: BTreeSet<_> = after.endpoints.values().filter(is_selected).map(|task| task.addresses[0].address.addr()).into_iter().collect();
+            prop_assert_eq!(vips[&(NET, [10, 43, 0, 9].into())].tasks.clone().into_iter().collect::<BTreeSet<_>>(), expected);
             before = after;
         }
     }

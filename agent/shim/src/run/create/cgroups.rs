@@ -30,7 +30,7 @@ pub fn create(params: &Params, linux: &Linux) -> Result<(), String> {
 
 /// The root of the hierarchy, and the cgroups from there down to `dir`.
 fn lineage(dir: &Path, depth: usize) -> Vec<&Path> {
-    let mut all = Vec::from_iter(dir.ancestors().take(depth + 1));
+    let mut all: Vec<_> = dir.ancestors().take(depth + 1).into_iter().collect();
     all.reverse();
     all
 }
@@ -72,7 +72,8 @@ fn inherit_cpuset(dir: &Path, depth: usize) -> io::Result<()> {
 
 fn write_rules(dir: &Path, rules: &[Value]) -> io::Result<()> {
     let open = |name| File::options().write(true).open(dir.join(name));
-    let (allow, deny) = (open("devices.allow")?, open("devices.deny")?);
+    let allow = open("devices.allow")?;
+    let deny = open("devices.deny")?;
     for rule in rules {
         let mut file = if rule["allow"] == true { &allow } else { &deny };
         file.write_all(line(rule).as_bytes())?;
@@ -114,6 +115,6 @@ mod tests {
         }
         inherit_cpuset(&dir, 3).unwrap();
         let read = |cgroup: &Path| fs::read_to_string(cgroup.join("cpuset.cpus")).unwrap();
-        assert_eq!(Vec::from_iter(lineage(&dir, 3).into_iter().map(read)), ["0-7\n", "2-3\n", "2-3\n", "2-3\n"]);
+        assert_eq!(lineage(&dir, 3).into_iter().map(read).collect::<Vec<_>>(), ["0-7\n", "2-3\n", "2-3\n", "2-3\n"]);
     }
 }

@@ -59,7 +59,8 @@ fn create(root: &OwnedFd, path: &Path, device: &Device) -> io::Result<()> {
     match mknodat(&dir, name, kind, Mode::from_raw_mode(device.file_mode), makedev(device.major, device.minor)) {
         Ok(()) if (device.uid, device.gid) == (0, 0) => Ok(()),
         Ok(()) => {
-            let (uid, gid) = (Uid::from_raw(device.uid), Gid::from_raw(device.gid));
+            let uid = Uid::from_raw(device.uid);
+            let gid = Gid::from_raw(device.gid);
             Ok(chownat(&dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
         }
         // From an earlier run, or a mount point.

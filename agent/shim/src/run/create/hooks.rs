@@ -40,7 +40,8 @@ pub fn run(hook: &Hook, state: &State) -> Result<(), String> {
 fn try_run(hook: &Hook, state: &State) -> io::Result<()> {
     // Unlike pipes, these never block.
     let file = |name| memfd_create(name, MemfdFlags::CLOEXEC).map(File::from);
-    let (mut input, mut output) = (file("state")?, file("output")?);
+    let mut input = file("state")?;
+    let mut output = file("output")?;
     input.write_all(state.0.as_bytes())?;
     input.rewind()?;
     let mut command = crate::sys::command(&hook.path);

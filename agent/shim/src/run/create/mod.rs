@@ -79,7 +79,8 @@ fn complete(
     pid: &mut Pid,
     init: &OwnedFd,
 ) -> Result<Option<OwnedFd>, String> {
-    let (mut terminal, first) = (None, *pid);
+    let mut terminal = None;
+    let first = *pid;
     let mut wait = || loop {
         match read_report(init) {
             Some(Report::Waiting) => return Ok(()),

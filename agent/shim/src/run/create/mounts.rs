@@ -42,7 +42,10 @@ impl<'a> Options<'a> {
         };
         for option in mount.options.iter().map(String::as_str) {
             match option {
-                "bind" | "rbind" => (options.is_bind, options.has_submounts) = (true, option == "rbind"),
+                "bind" | "rbind" => {
+                    options.is_bind = true;
+                    options.has_submounts = option == "rbind";
+                }
                 "private" | "rprivate" => options.propagation = Propagation::PRIVATE,
                 "slave" | "rslave" => options.propagation = Propagation::DOWNSTREAM,
                 "shared" | "rshared" => options.propagation = Propagation::SHARED,
@@ -61,7 +64,8 @@ impl<'a> Options<'a> {
 
 /// The attributes that an option clears and sets.
 fn attribute(option: &str) -> Option<(Attributes, Attributes)> {
-    let (none, times) = (Attributes::empty(), Attributes::MOUNT_ATTR__ATIME);
+    let none = Attributes::empty();
+    let times = Attributes::MOUNT_ATTR__ATIME;
     Some(match option {
         "ro" => (none, Attributes::MOUNT_ATTR_RDONLY),
         "rw" => (Attributes::MOUNT_ATTR_RDONLY, none),

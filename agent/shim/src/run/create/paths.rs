@@ -18,7 +18,8 @@ const ATTEMPTS: u32 = 1000;
 
 /// Opens a path as if `root` were the root, without access to the file's content.
 pub fn open(root: &OwnedFd, path: &Path) -> Result<OwnedFd> {
-    let (flags, resolve) = (OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS);
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let mut attempts = (0..ATTEMPTS).map(|_| openat2(root, path, flags, Mode::empty(), resolve));
     attempts.find(|result| !matches!(result, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
 }

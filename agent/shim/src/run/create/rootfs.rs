@@ -68,7 +68,10 @@ impl Rootfs {
     fn attach(root: OwnedFd, at: &Path, all: Vec<Detached<'_>>) -> Result<Self, String> {
         let attached = File::open(at).and_then(|target| mounts::attach(&root, &target.into()));
         attached.during("mounting the root file system")?;
-        let (mut proc, mut dev, mut terminals, mut null) = (None, None, None, None);
+        let mut proc = None;
+        let mut dev = None;
+        let mut terminals = None;
+        let mut null = None;
         let mut to_seal = Vec::new();
         for detached in all {
             let destination = &detached.config.destination;

@@ -24,7 +24,8 @@ pub struct Enforcer {
 
 impl Enforcer {
     pub fn new(cgroups: &[String]) -> io::Result<Self> {
-        let (freezer, timer) = (Freezer::find(cgroups)?, sys::boot_timer()?);
+        let freezer = Freezer::find(cgroups)?;
+        let timer = sys::boot_timer()?;
         Ok(Self { freezer, timer, armed_for: None, reached: Some(Target::Running), interval: FIRST_INTERVAL })
     }
 

@@ -30,7 +30,8 @@ pub struct Guard {
 
 impl Guard {
     pub fn start(cgroup: &Path) -> io::Result<Self> {
-        let (shim, timer) = (pidfd_open(getpid(), PidfdFlags::empty())?, sys::boot_timer()?);
+        let shim = pidfd_open(getpid(), PidfdFlags::empty())?;
+        let timer = sys::boot_timer()?;
         let mut command = Command::new("/proc/self/exe");
         // As its working directory, because the path may belong to the container's next run when the guard acts.
         command.arg("guard").current_dir(cgroup).env_clear().stdin(shim).stdout(timer.try_clone()?);
@@ -61,7 +62,8 @@ impl Guard {
 /// When the cgroup no longer exists.
 pub fn guard() -> io::Result<()> {
     let freezer = Freezer::find(&["."])?;
-    let (shim, timer) = (io::stdin(), io::stdout());
+    let shim = io::stdin();
+    let timer = io::stdout();
     // The shim may set the timer again between the poll and the read.
     rustix::io::ioctl_fionbio(&timer, true)?;
     loop {

@@ -89,7 +89,9 @@ impl Freezing {
     /// After the end of init. Other processes outlive it in a shared pid namespace, and would have no lease.
     pub fn end(&mut self) {
         let Self { reasons, enforcer, guard, .. } = std::mem::take(self);
-        if let Some(enforcer) = enforcer.filter(|_| reasons.is_leased() || reasons.target() != Target::Running) {
+        if let Some(enforcer) = enforcer
+            && (reasons.is_leased() || reasons.target() != Target::Running)
+        {
             // The daemon kills what is left before it removes the cgroup.
             let _ = enforcer.freezer.kill();
         }

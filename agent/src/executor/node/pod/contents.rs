@@ -45,7 +45,8 @@ impl Sources<'_> {
     pub fn resolve_variables(&self, spec: &mut ContainerSpec) -> Result<(), ExecutorError> {
         let details = spec.pod.as_mut().and_then(|pod| pod.details.as_deref_mut());
         let Some(pod) = details.filter(|pod| !pod.variables.is_empty()) else { return Ok(()) };
-        let (mut environment, mut spent) = (Environment::default(), 0);
+        let mut environment = Environment::default();
+        let mut spent = 0;
         let mut spend = |bytes: usize| {
             spent += bytes;
             spent <= MAX_BYTES

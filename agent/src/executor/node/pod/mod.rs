@@ -100,7 +100,8 @@ impl Member {
 
     /// `None` unless it has run and ended.
     pub fn last_run(&self) -> Option<ContainerRun> {
-        let (exit_code, state) = (self.end()?.code, &self.container.as_ref()?.state);
+        let exit_code = self.end()?.code;
+        let state = &self.container.as_ref()?.state;
         let (started_at, finished_at) = state.started_at.zip(state.finished_at)?;
         Some(ContainerRun { exit_code, is_out_of_memory: state.oom_killed, started_at, finished_at })
     }
@@ -298,7 +299,8 @@ fn health(members: &[Member], restart: RestartCondition) -> Option<HealthStatus>
             worst = Some(status);
         }
     };
-    let (restarted, failed) = (to_restart(members, restart), failed_probes(members, restart));
+    let restarted = to_restart(members, restart);
+    let failed = failed_probes(members, restart);
     for (index, member) in members.iter().enumerate() {
         if restarted.contains(&index) || failed.contains(&index) {
             consider(HealthStatus::Starting);
@@ -320,7 +322,8 @@ fn health(members: &[Member], restart: RestartCondition) -> Option<HealthStatus>
 
 /// The groups of containers in the order of their stops. Sidecars are last, in the reverse of their starts.
 pub fn stop_order(members: &[Member]) -> Vec<Vec<usize>> {
-    let (mut first, mut groups) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut groups = Vec::new();
     for (index, member) in members.iter().enumerate() {
         match member.role {
             Role::Main | Role::Init => first.push(index),

@@ -95,7 +95,7 @@ fn each_container_of_a_pod_has_its_own_state_and_readiness() {
     let mut all = members(&[(Main, runs()), (Main, runs()), (Init, ended(0, 1))]);
     all[1].probed.ready = false;
     let pod = status::of(&all, RestartCondition::Any, |_| None);
-    let flags = Vec::from_iter(pod.containers.iter().map(|one| (one.is_started, one.is_ready)));
+    let flags: Vec<_> = pod.containers.iter().map(|one| (one.is_started, one.is_ready)).collect();
     assert_eq!((pod.phase, flags), (TaskPhase::Unready, vec![(true, true), (true, false), (false, false)]));
     assert!(matches!(pod.containers[1].state, Some(State::Running { .. })));
     assert!(matches!(pod.containers[2].state, Some(State::Ended { run: ContainerRun { exit_code: 0, .. } })));

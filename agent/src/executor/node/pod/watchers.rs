@@ -63,7 +63,8 @@ impl Watchers {
         let probes = Probes::new(pod, ran, serving);
         let mut first = probes.probed().clone();
         if hook.is_some() {
-            (first.started, first.ready) = (false, false);
+            first.started = false;
+            first.ready = false;
         }
         let (sender, probed) = watch::channel(first);
         let work = skep_io::task::spawn(probe(containers.clone(), watched, probes, hook, sender));

@@ -19,7 +19,8 @@ const ID: TaskId = TaskId(1);
 const LONG: Duration = Duration::from_secs(90);
 
 fn world(condition: RestartCondition, max_attempts: Option<u64>) -> World {
-    let (world, mut spec) = (World::new(Duration::from_millis(10)), Arc::unwrap_or_clone(spec()));
+    let world = World::new(Duration::from_millis(10));
+    let mut spec = Arc::unwrap_or_clone(spec());
     spec.task.restarts_in_place = true;
     spec.task.restart = Some(RestartPolicy { condition, max_attempts, ..RestartPolicy::default() });
     spec.task.containers[0].mounts.push(Mount {
@@ -179,7 +180,8 @@ async fn after_a_reboot_a_task_waits_for_the_condition_of_its_dependency_but_not
     ] {
         let mut world = running(RestartCondition::None, None).await;
         let mut spec = Arc::unwrap_or_clone(world.managers.inner().spec.clone().unwrap());
-        (spec.key.service.0, spec.service_name) = (6, "client".into());
+        spec.key.service.0 = 6;
+        spec.service_name = "client".into();
         spec.service_labels.insert(skep_proto::labels::DEPENDS_ON_LABEL.into(), format!("web:{condition}"));
         let client = AssignedTask { spec: spec.key, ..task(2, TaskState::Running) };
         send(&world, AssignmentChange::PutSpec(Arc::new(spec))).await;

@@ -19,7 +19,8 @@ pub fn read_back(session: &Session, backup: &str) -> Result<(), Error> {
 /// The same for a backup that was just made with `index`. While all of that is still there, only the new index files
 /// and trees are read.
 pub fn read_back_new(session: &Session, backup: &str, index: Index) -> Result<(), Error> {
-    let ((_, tree), old_packs) = (backups::find(session, backup)?, index.packs.len());
+    let (_, tree) = backups::find(session, backup)?;
+    let old_packs = index.packs.len();
     if let Some(index) = index.extended(session)?
         && session.seen().damaged.is_empty()
     {

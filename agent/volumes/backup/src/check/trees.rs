@@ -30,7 +30,8 @@ impl<'a> TreeCheck<'a> {
     }
 
     pub fn walk(&mut self, backup: &str, root: Id) -> Result<(), Error> {
-        let (session, mut pending) = (self.session, vec![root]);
+        let session = self.session;
+        let mut pending = vec![root];
         while let Some(id) = pending.pop() {
             session.failure.check()?;
             let is_trusted =

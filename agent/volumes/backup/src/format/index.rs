@@ -80,7 +80,8 @@ impl Index {
     /// Returns whether an index file or a blob has vanished.
     fn read_new(&mut self, session: &Session) -> Result<bool, Error> {
         let mut numbers: HashMap<Id, u32> = self.packs.iter().map(|pack| pack.id).zip(0..).collect();
-        let (mut files, mut unused) = (std::mem::take(&mut self.files), Vec::from_iter(self.unused_since));
+        let mut files = std::mem::take(&mut self.files);
+        let mut unused: Vec<_> = self.unused_since.into_iter().collect();
         let mut has_lost = IndexFile::read_new(session, &mut files, |_, file| {
             for (entry, is_marked) in file.into_entries() {
                 let number = *numbers.entry(entry.id).or_insert_with(|| {

@@ -97,9 +97,10 @@ impl IndexFile {
         read: &mut BTreeSet<Id>,
         add: impl FnMut(Id, Self) + Send,
     ) -> Result<bool, Error> {
-        let (add, mut vanished) = (Mutex::new(add), BTreeSet::new());
+        let add = Mutex::new(add);
+        let mut vanished = BTreeSet::new();
         for listing in 0..MAX_LISTINGS {
-            let new = Vec::from_iter(&(&session.candidates(Kind::Index)? - read) - &vanished);
+            let new: Vec<_> = (&(&session.candidates(Kind::Index)? - read) - &vanished).into_iter().collect();
             if new.is_empty() && listing > 0 {
                 break;
             }
@@ -118,7 +119,8 @@ impl IndexFile {
 
     /// Entries with a time are marked. The notes go into a last file that is not full, which the next prune replaces.
     pub fn write_all(session: &Session, entries: Vec<IndexedPack>, notes: &Notes) -> Result<(), Error> {
-        let (mut file, mut blobs) = (Self::default(), 0);
+        let mut file = Self::default();
+        let mut blobs = 0;
         for entry in entries {
             blobs += entry.blobs.len();
             if entry.time.is_some() { &mut file.packs_to_delete } else { &mut file.packs }.push(entry);

@@ -46,8 +46,8 @@ impl PackBuilder {
 
     /// Adds a blob of another pack as it is.
     pub fn add_sealed(&mut self, kind: BlobKind, blob: &Location, sealed: &[u8]) {
-        let (offset, uncompressed_length) =
-            (self.content.len() as u32, Some(blob.uncompressed).filter(|size| *size > 0));
+        let offset = self.content.len() as u32;
+        let uncompressed_length = Some(blob.uncompressed).filter(|size| *size > 0);
         self.content.extend_from_slice(sealed);
         self.blobs.push(IndexedBlob { id: blob.id, kind, offset, length: blob.length, uncompressed_length });
     }

@@ -41,11 +41,14 @@ impl Snapshot {
         let time = i64::try_from(save.at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
         let time = time.ok_or_else(|| Error::invalid("time of the backup", "it is after the year 9999"))?;
         let mut tags = vec![format!("{SEQUENCE}{}", save.sequence)];
-        tags.extend((!save.lineage.is_empty()).then(|| format!("{LINEAGE}{}", save.lineage)));
+        if !save.lineage.is_empty() {
+            tags.push(format!("{LINEAGE}{}", save.lineage));
+        }
         if !save.labels.is_empty() {
             tags.push(format!("{LABELS}{}", serde_json::to_string(&save.labels).map_err(Error::worker)?));
         }
-        let (paths, hostname) = (Some(vec!["/data".into()]), save.host.clone());
+        let paths = Some(vec!["/data".into()]);
+        let hostname = save.host.clone();
         Ok(Self { time, parent, tree, paths, hostname, tags: Some(tags), summary: Some(summary) })
     }
 

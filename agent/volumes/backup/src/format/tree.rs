@@ -132,7 +132,8 @@ impl<'a> TreeReader<'a> {
 
     /// The content of the first copy that is intact.
     pub fn blob(&mut self, kind: BlobKind, id: Id) -> Result<Vec<u8>, Error> {
-        let (index, mut damage) = (self.index, None);
+        let index = self.index;
+        let mut damage = None;
         for blob in index.copies(kind, id) {
             match self
                 .read(blob)

@@ -112,7 +112,8 @@ impl<'a> Lock<'a> {
                 };
                 if !file.is_abandoned(store_time.and(Some(age))) {
                     if file.exclusive || self.purpose == Purpose::Delete {
-                        let (holder, is_by_skep) = (file.holder(), file.is_by_skep());
+                        let holder = file.holder();
+                        let is_by_skep = file.is_by_skep();
                         return Err(Error::Locked { repository: session.shown(), holder, is_by_skep });
                     }
                     continue;

@@ -18,7 +18,9 @@ pub fn keep_last_copies(
 ) -> Result<Option<Error>, Error> {
     let expired = packs.iter().zip(&*fates).filter(|(_, fate)| **fate == Fate::Delete);
     let leaving: HashSet<Id> = expired.flat_map(|(pack, _)| &pack.entry.blobs).map(|blob| blob.id).collect();
-    let (mut unpacker, mut damaged, mut damage) = (Unpacker::new(session), HashSet::new(), None);
+    let mut unpacker = Unpacker::new(session);
+    let mut damaged = HashSet::new();
+    let mut damage = None;
     for (pack, needed) in packs.iter().zip(needed) {
         let copies = || needed.iter().map(|(_, blob)| blob).filter(|blob| leaving.contains(&blob.id));
         let Some(end) = copies().map(Location::end).max() else { continue };
@@ -48,7 +50,8 @@ pub fn repack<'a>(
 ) -> Result<(), Error> {
     let mut unpacker = Unpacker::new(session);
     let mut store = |builder| session.write_pack(builder).map(|entry| written.push(entry));
-    let (mut data, mut trees) = (PackBuilder::default(), PackBuilder::default());
+    let mut data = PackBuilder::default();
+    let mut trees = PackBuilder::default();
     for (id, needed, fate) in packs {
         let was_known = session.seen().damaged.contains(&id);
         let bytes = session.read_pack(id, 0, needed.iter().map(|(_, blob)| blob.end()).max().unwrap_or_default())?;

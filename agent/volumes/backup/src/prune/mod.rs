@@ -54,10 +54,12 @@ pub fn prune(session: &Session, lock: &Lock, haste: Haste) -> Result<Pruned, Err
 }
 
 fn prune_once(session: &Session, lock: &Lock, snapshots: &mut Snapshots, haste: Haste) -> Result<Pruned, Error> {
-    let (survey, now) = (Survey::take(session, snapshots)?, session.clock.now());
+    let survey = Survey::take(session, snapshots)?;
+    let now = session.clock.now();
     let usage = survey.usage(session);
     let Survey { packs, mut files, needed } = survey;
-    let (mut fates, mut spare) = (plan::plan(&usage, now), plan::spare(&usage, now));
+    let mut fates = plan::plan(&usage, now);
+    let mut spare = plan::spare(&usage, now);
     match haste {
         Haste::IfEmpty if snapshots.intact.is_empty() && lock.check_others() == Ok(true) => {
             fates.fill(Fate::Delete);
@@ -74,7 +76,7 @@ fn prune_once(session: &Session, lock: &Lock, snapshots: &mut Snapshots, haste: 
 
     // First, because a full store takes no new file.
     let expired = packs.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Delete);
-    session.in_parallel(&Vec::from_iter(expired), |(pack, _), _| {
+    session.in_parallel(&expired.into_iter().collect::<Vec<_>>(), |(pack, _), _| {
         lock.remove(Name { kind: Kind::Pack, id: pack.entry.id })
     })?;
     let mut entries = Vec::new();

@@ -45,12 +45,13 @@ pub fn plan(packs: &[Usage], now: Timestamp) -> Vec<Fate> {
         None if pack.is_after_snapshots && is_young(pack, now) && !pack.is_damaged => Fate::Keep,
         at => Fate::Marked(at.unwrap_or(now)),
     };
-    let mut fates = Vec::from_iter(packs.iter().map(fate));
-    let mut kept = Vec::from_iter(packs.iter().zip(&mut fates).filter(|(pack, _)| pack.used > 0));
+    let mut fates: Vec<_> = packs.iter().map(fate).collect();
+    let mut kept: Vec<_> = packs.iter().zip(&mut fates).filter(|(pack, _)| pack.used > 0).collect();
     let used: u64 = kept.iter().map(|(pack, _)| pack.used).sum();
     let mut unused: u64 = kept.iter().map(|(pack, _)| pack.unused).sum();
     let count_small = |kind| kept.iter().filter(|(pack, _)| pack.kind == kind && is_small(pack)).count();
-    let (small_data, small_trees) = (count_small(BlobKind::Data), count_small(BlobKind::Tree));
+    let small_data = count_small(BlobKind::Data);
+    let small_trees = count_small(BlobKind::Tree);
     // First those that free the most for each byte that is copied.
     kept.sort_unstable_by_key(|(pack, _)| pack.used * 1024 / (pack.used + pack.unused));
     let mut budget = MIN_BUDGET.max(used / BUDGET);
@@ -68,7 +69,7 @@ pub fn plan(packs: &[Usage], now: Timestamp) -> Vec<Fate> {
 
 /// The positions of the packs that a full store may lose before their grace has ended: marked ones first, then by age.
 pub fn spare(packs: &[Usage], now: Timestamp) -> Vec<usize> {
-    let mut spare = Vec::from_iter((0..packs.len()).filter(|at| packs[*at].used == 0 && !is_young(&packs[*at], now)));
+    let mut spare: Vec<_> = (0..packs.len()).filter(|at| packs[*at].used == 0 && !is_young(&packs[*at], now)).collect();
     spare.sort_by_key(|at| (packs[*at].marked_at.unwrap_or(Timestamp::MAX), packs[*at].written_at));
     spare
 }
@@ -114,7 +115,8 @@ mod tests {
     #[test]
     fn an_unused_pack_is_marked_and_deleted_after_the_grace_unless_it_is_needed_again() {
         let marked = |used, at| Usage { marked_at: Some(at), ..pack(used, 8 - used) };
-        let (old, recent) = (NOW - GRACE, NOW - GRACE + SignedDuration::from_secs(1));
+        let old = NOW - GRACE;
+        let recent = NOW - GRACE + SignedDuration::from_secs(1);
         let fates = plan(&[pack(0, 8), marked(0, recent), marked(0, old), marked(8, old)], NOW);
         assert_eq!(fates, [Fate::Marked(NOW), Fate::Marked(recent), Fate::Delete, Fate::Keep]);
     }

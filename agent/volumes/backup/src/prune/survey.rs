@@ -42,7 +42,8 @@ impl Survey {
     pub fn take(session: &Session, snapshots: &mut Snapshots) -> Result<Self, Error> {
         // A pack is written before its index, and that before its snapshot, so they are read in the other order. The
         // index may name snapshots that no listing had.
-        let (mut read, mut contents) = (BTreeSet::new(), Vec::new());
+        let mut read = BTreeSet::new();
+        let mut contents = Vec::new();
         loop {
             IndexFile::read_new(session, &mut read, |id, file| contents.push((id, file)))?;
             if !snapshots.update(session)? {
@@ -84,7 +85,8 @@ fn join(contents: Vec<(Id, IndexFile)>, stored: BTreeMap<Id, Listed>) -> (Vec<Pa
         (id, Pack { entry: IndexedPack::new(id, Vec::new()), file: None, is_marked: false, size, written_at })
     };
     let rank = |entry: &IndexedPack, is_marked: bool| (!entry.blobs.is_empty(), !is_marked, entry.time);
-    let (mut packs, mut files) = (BTreeMap::from_iter(stored.into_values().map(unindexed)), Vec::<File>::new());
+    let mut packs: BTreeMap<_, _> = stored.into_values().map(unindexed).collect();
+    let mut files = Vec::<File>::new();
     for (file, (id, content)) in contents.into_iter().enumerate() {
         files.push(File { id, blobs: 0, is_outdated: false });
         for (entry, is_marked) in content.into_entries() {
@@ -93,7 +95,8 @@ fn join(contents: Vec<(Id, IndexFile)>, stored: BTreeMap<Id, Listed>) -> (Vec<Pa
                 Some(known)
                     if known.file.is_none() || rank(&entry, is_marked) > rank(&known.entry, known.is_marked) =>
                 {
-                    (known.entry, known.is_marked) = (entry, is_marked);
+                    known.entry = entry;
+                    known.is_marked = is_marked;
                     known.file.replace(file)
                 }
                 _ => Some(file),
@@ -115,12 +118,15 @@ fn index_of(session: &Session, packs: &[Pack]) -> Index {
 }
 
 fn find_needed(session: &Session, index: &Index, mut pending: Vec<Id>) -> Result<Needed, Error> {
-    let (mut needed, mut seen) = (vec![Vec::new(); index.packs.len()], HashSet::new());
+    let mut needed = vec![Vec::new(); index.packs.len()];
+    let mut seen = HashSet::new();
     let mut is_new = |kind, id: Id| {
         let blob =
             index.find(kind, &id).ok_or_else(|| session.damaged(format!("the pack with blob {id} is missing")))?;
         let is_new = seen.insert(std::ptr::from_ref(blob));
-        needed[blob.pack as usize].extend(is_new.then_some((kind, *blob)));
+        if is_new {
+            needed[blob.pack as usize].push((kind, *blob));
+        }
         Ok::<_, Error>(is_new)
     };
     let mut trees = TreeReader::new(session, index);

@@ -48,7 +48,8 @@ impl<'a> Files<'a> {
     /// The file is complete after the next `flush`.
     pub fn add(&mut self, path: Vec<u8>, node: &Node, attributes: Attributes) -> Result<(), Error> {
         let damaged = |reason| self.session.damaged(format!("the content of {} {reason}", shown(&path)));
-        let (content, mut offset) = (node.content.as_deref().unwrap_or_default(), 0);
+        let content = node.content.as_deref().unwrap_or_default();
+        let mut offset = 0;
         for id in content {
             let blob = self.index.find(BlobKind::Data, id).ok_or_else(|| damaged("is in a pack that is missing"))?;
             if blob.size() > MAX_DATA_BLOB {
@@ -78,10 +79,12 @@ impl<'a> Files<'a> {
     }
 
     fn write(&self, pieces: &[Piece<'_>], unpacker: &mut Unpacker<'_>) -> Result<(), Error> {
-        let (pack, start) = (self.index.pack(pieces[0].blob).id, u64::from(pieces[0].blob.offset));
+        let pack = self.index.pack(pieces[0].blob).id;
+        let start = u64::from(pieces[0].blob.offset);
         let end = pieces.iter().map(|piece| piece.blob.end()).max().unwrap_or(start);
         let bytes = self.session.read_pack(pack, start, end - start);
-        let (mut open, mut copies) = (None, None);
+        let mut open = None;
+        let mut copies = None;
         for uses in pieces.chunk_by(|a, b| a.blob == b.blob) {
             let blob = uses[0].blob;
             let content = match bytes.clone().and_then(|bytes| unpacker.unpack(pack, start, &bytes, blob)) {
@@ -134,7 +137,8 @@ fn ranges<'p, 'a>(mut pieces: &'p [Piece<'a>]) -> Vec<&'p [Piece<'a>]> {
     let mut ranges = Vec::new();
     while let Some(first) = pieces.first() {
         let joins = |pair: &&[Piece<'_>]| {
-            let (last, next) = (pair[0].blob, pair[1].blob);
+            let last = pair[0].blob;
+            let next = pair[1].blob;
             next.pack == last.pack
                 && u64::from(next.offset) <= last.end() + MAX_GAP
                 && (next.offset - first.blob.offset) as usize <= PACK_SIZE

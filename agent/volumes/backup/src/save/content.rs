@@ -33,7 +33,9 @@ impl<'a> ContentReader<'a> {
         uploader: &mut Uploader<'_>,
         failed: impl Fn(io::Error) -> Error,
     ) -> Result<Vec<Id>, Error> {
-        let (mut chunks, mut position, mut blobs) = (Chunks::new(file, size), 0, Vec::new());
+        let mut chunks = Chunks::new(file, size);
+        let mut position = 0;
+        let mut blobs = Vec::new();
         let mut buffer = std::mem::take(&mut self.buffer);
         while let Some((block, content)) = chunks.next(&mut buffer).map_err(&failed)? {
             let start = block * BLOCK as u64;
@@ -56,7 +58,8 @@ impl<'a> ContentReader<'a> {
     /// Ends the run of data. A hole gets blobs of its own, which a restore does not write.
     fn add_hole(&mut self, length: u64, uploader: &mut Uploader<'_>, blobs: &mut Vec<Id>) -> Result<(), Error> {
         self.cut(1, uploader, blobs)?;
-        let (whole, rest) = (length / MAX_CHUNK as u64, length as usize % MAX_CHUNK);
+        let whole = length / MAX_CHUNK as u64;
+        let rest = length as usize % MAX_CHUNK;
         if whole > 0 {
             let zeros = self.zeros.map_or_else(|| uploader.add_data(&vec![0; MAX_CHUNK]), Ok)?;
             self.zeros = Some(zeros);

@@ -117,7 +117,8 @@ impl Uploader<'_> {
 impl Output<'_> {
     fn pack(&self, batches: &Mutex<Receiver<Batch>>) -> Result<(), Error> {
         let mut compressor = Compressor::new(LEVEL).map_err(Error::worker)?;
-        let (mut pack, mut compressed) = (PackBuilder::default(), Vec::new());
+        let mut pack = PackBuilder::default();
+        let mut compressed = Vec::new();
         let next = || batches.lock().recv().ok();
         while let Some(batch) = next() {
             let mut rest = &batch.content[..];

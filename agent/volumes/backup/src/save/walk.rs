@@ -105,7 +105,8 @@ impl Walk<'_, '_> {
             Err(error) if tree::is_replaced(&error) => return changed(),
             opened => opened.map_err(failed)?,
         };
-        let (stamp, shape) = (status.stamp(), status.shape(handle.file(), b"").map_err(|errno| failed(errno.into()))?);
+        let stamp = status.stamp();
+        let shape = status.shape(handle.file(), b"").map_err(|errno| failed(errno.into()))?;
         let is_other_type = shape == Shape::Foreign || (shape == Shape::Folder) != (entry.shape == Shape::Folder);
         if is_other_type || (self.stability == Stability::Fixed && stamp != entry.stamp) {
             return changed();

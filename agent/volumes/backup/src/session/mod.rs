@@ -55,7 +55,9 @@ impl<'a> Session<'a> {
     }
 
     pub fn over(store: Arc<dyn Store>, repository: &'a Repository, failure: Arc<FirstError>) -> Result<Self, Error> {
-        let (cipher, clock, seen) = (Cipher::new(&repository.key)?, Clock::REAL, Mutex::default());
+        let cipher = Cipher::new(&repository.key)?;
+        let clock = Clock::REAL;
+        let seen = Mutex::default();
         let config = store.get(Name::CONFIG, None)?;
         let session = Self { repository, store, cipher, failure, exists: config.is_some(), clock, seen };
         if let Some(config) = config {
@@ -108,7 +110,7 @@ impl<'a> Session<'a> {
     /// The packs that exist. Each of the `expected` ids and sizes that the listing lacks is asked for by its name.
     pub fn packs(&self, expected: impl Iterator<Item = (Id, u64)>) -> Result<BTreeMap<Id, Listed>, Error> {
         let mut packs = self.list(Kind::Pack)?;
-        let unlisted = Vec::from_iter(expected.filter(|(id, _)| !packs.contains_key(id)));
+        let unlisted: Vec<_> = expected.filter(|(id, _)| !packs.contains_key(id)).into_iter().collect();
         let found = self.in_parallel(&unlisted, |&(id, size), _| {
             let exists = self.store.get(Name { kind: Kind::Pack, id }, Some(0..1))?.is_some();
             Ok(exists.then(|| (id, Listed { id, size, written_at: self.clock.now() })))
@@ -150,7 +152,8 @@ impl<'a> Session<'a> {
     pub fn write_pack(&self, pack: PackBuilder) -> Result<IndexedPack, Error> {
         let (content, blobs) = pack.finish(&self.cipher);
         let (id, stored) = self.put(Kind::Pack, content.into())?;
-        let (entry, mut unpacker) = (IndexedPack::new(id, blobs), Unpacker::new(self));
+        let entry = IndexedPack::new(id, blobs);
+        let mut unpacker = Unpacker::new(self);
         entry.locations(0, MAX_FILE).try_for_each(|(_, blob)| unpacker.unpack(id, 0, &stored, &blob).map(drop))?;
         Ok(entry)
     }
@@ -191,9 +194,11 @@ impl<'a> Session<'a> {
         work: impl Fn(&T, &mut Unpacker<'_>) -> Result<R, Error> + Sync,
     ) -> Result<Vec<R>, Error> {
         // Not the failure of the job, which may recover from this one.
-        let (next, failure) = (AtomicUsize::new(0), FirstError::default());
+        let next = AtomicUsize::new(0);
+        let failure = FirstError::default();
         let run = || {
-            let (mut results, mut unpacker) = (Vec::new(), Unpacker::new(self));
+            let mut results = Vec::new();
+            let mut unpacker = Unpacker::new(self);
             while let (Some(item), Ok(())) = (items.get(next.fetch_add(1, Relaxed)), failure.check()) {
                 self.failure.check()?;
                 results.push(work(item, &mut unpacker).map_err(|error| failure.set(error))?);

@@ -32,7 +32,8 @@ impl Folder {
 
     /// The reader's limit is the number of bytes that it has.
     pub fn reader(&self, name: Name, range: Option<Range<u64>>) -> Result<Option<Take<File>>, Error> {
-        let (path, range) = (self.path_of(name), range.unwrap_or(0..u64::MAX));
+        let path = self.path_of(name);
+        let range = range.unwrap_or(0..u64::MAX);
         let open = || {
             let mut file = File::open(&path)?;
             let end = range.end.min(file.metadata()?.len());

@@ -106,7 +106,8 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (folder, id) = (self.kind.folder().unwrap_or_default(), self.id);
+        let folder = self.kind.folder().unwrap_or_default();
+        let id = self.id;
         match self.kind {
             Kind::Config => f.write_str("config"),
             Kind::Probe => write!(f, "probe-{id}"),

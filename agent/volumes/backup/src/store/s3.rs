@@ -81,13 +81,14 @@ impl S3 {
         }
         let build =
             |builder: AmazonS3Builder| builder.build().map_err(|e| Error::invalid("backup target", root_cause(&e)));
-        let (client, with_checksums) =
-            (build(builder.clone())?, build(builder.with_checksum_algorithm(Checksum::SHA256))?);
+        let client = build(builder.clone())?;
+        let with_checksums = build(builder.with_checksum_algorithm(Checksum::SHA256))?;
         let prefix = Path::parse(format!("{}/{repository}", bucket.prefix))
             .map_err(|_| Error::invalid("prefix of the backup target", shown(bucket.prefix.as_bytes())))?;
         let runtime =
             runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(Error::worker)?;
-        let (bucket, needs_checksums) = (shown(bucket.name.as_bytes()), AtomicBool::new(false));
+        let bucket = shown(bucket.name.as_bytes());
+        let needs_checksums = AtomicBool::new(false);
         Ok(Self {
             client,
             with_checksums,
@@ -278,7 +279,9 @@ mod tests {
                 }
             }
         });
-        let (name, access_key, secret_key) = ("b".into(), "key".into(), Confidential("secret".into()));
+        let name = "b".into();
+        let access_key = "key".into();
+        let secret_key = Confidential("secret".into());
         // The library's own attempts end at once.
         S3::new(&Bucket { name, endpoint, access_key, secret_key, ..Bucket::default() }, "r", Duration::ZERO).unwrap()
     }

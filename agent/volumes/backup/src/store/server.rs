@@ -25,7 +25,8 @@ pub fn serve(root: &Path, allowed: &dyn Fn(&str) -> bool, stream: &mut (impl Rea
         return Err(Error::Refused { reason });
     }
     wire::send(stream, &Response::Done(1), &[1])?;
-    let (folder, mut locks) = (Folder::new(root.join(&hello.repository)), BTreeSet::new());
+    let folder = Folder::new(root.join(&hello.repository));
+    let mut locks = BTreeSet::new();
     let mut answer_all = || {
         while let Some(request) = wire::receive(stream)? {
             match request {

@@ -47,7 +47,9 @@ pub type Content = BTreeMap<String, Vec<u8>>;
 
 impl Bucket {
     pub fn new() -> Self {
-        let (world, state, skew) = (Arc::new(World::new()), Arc::default(), SignedDuration::ZERO);
+        let world = Arc::new(World::new());
+        let state = Arc::default();
+        let skew = SignedDuration::ZERO;
         let this = Self { world, state, before: Arc::new(|_| Ok(())), times_listed: Arc::new(|_| 1), lag: 0, skew };
         this.session().create().unwrap();
         this
@@ -60,7 +62,8 @@ impl Bucket {
 
     /// A client before whose first write of this kind another one acts.
     pub fn before_writing(&self, kind: Kind, act: impl Fn(&Self) + Send + Sync + 'static) -> Self {
-        let (other, once) = (self.clone(), std::sync::Once::new());
+        let other = self.clone();
+        let once = std::sync::Once::new();
         self.before(move |call| {
             if matches!(call, Call::Put(name) if name.kind == kind) {
                 once.call_once(|| act(&other));
@@ -119,8 +122,10 @@ impl Bucket {
     /// What a restore would write.
     pub fn content(&self, backup: &Backup) -> Result<Content, Error> {
         let session = self.open()?;
-        let (mut pending, index) = (vec![crate::backups::find(&session, &backup.id)?.1], Index::load(&session)?);
-        let (mut reader, mut content) = (TreeReader::new(&session, &index), Content::new());
+        let mut pending = vec![crate::backups::find(&session, &backup.id)?.1];
+        let index = Index::load(&session)?;
+        let mut reader = TreeReader::new(&session, &index);
+        let mut content = Content::new();
         while let Some(tree) = pending.pop() {
             let mut cursor = reader.open(tree)?;
             while let Some((name, node)) = cursor.next(&session)? {
@@ -163,7 +168,8 @@ impl Store for Bucket {
     }
 
     fn put(&self, name: Name, content: Bytes) -> Result<(), Error> {
-        let (size, state) = (self.size(), &mut *self.begin(Call::Put(name))?);
+        let size = self.size();
+        let state = &mut *self.begin(Call::Put(name))?;
         if state.quota.is_some_and(|quota| size >= quota) {
             return Err(Error::Full { path: "bucket".into() });
         }

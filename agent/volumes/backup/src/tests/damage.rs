@@ -91,7 +91,8 @@ fn an_older_backup_does_not_pass_for_a_damaged_newest_one() {
     let second = world.save(2);
     fs::write(world.at("target").join(PATH).join("snapshots").join(&second.id), [0; 100]).unwrap();
     let Ok(Outcome::Listed(Catalog { backups, damaged })) = world.run(LIST) else { panic!() };
-    let (old, new) = (&first.id[..8], &second.id[..8]);
+    let old = &first.id[..8];
+    let new = &second.id[..8];
     let refusal = format!(
         "backup {new} is damaged, and may be newer than backup {old}: to restore that one, name it with --from {old}"
     );

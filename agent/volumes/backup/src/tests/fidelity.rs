@@ -46,9 +46,10 @@ fn restic_restores_names_of_any_bytes() {
         name.retain(|byte| !matches!(byte, 0 | b'/'));
         fs::write(world.at("source").join(OsStr::from_bytes(&name)), &name).unwrap();
     }
-    let (folder, restored) = (format!("{}:/data/_data", world.save(1).id), world.at("restored"));
+    let folder = format!("{}:/data/_data", world.save(1).id);
+    let restored = world.at("restored");
     if restic::run(&world.session(), &["restore".as_ref(), folder.as_ref(), "--target".as_ref(), restored.as_ref()]) {
-        let contents = |folder| Vec::from_iter(describe(folder).into_iter().map(|(name, entry)| (name, entry.2)));
+        let contents = |folder| describe(folder).into_iter().map(|(name, entry)| (name, entry.2)).collect::<Vec<_>>();
         assert_eq!(contents(&restored), contents(&world.at("source")));
     }
 }
@@ -79,7 +80,8 @@ fn a_tree_of_several_frames_is_read_by_both_implementations() {
 #[ignore = "needs root"]
 fn owners_devices_acls_and_capabilities_are_kept() {
     let world = World::new();
-    let (source, program) = (world.at("source"), world.write("program", "x"));
+    let source = world.at("source");
+    let program = world.write("program", "x");
     mknodat(CWD, source.join("null"), FileType::CharacterDevice, Mode::RUSR, makedev(1, 3)).unwrap();
     mknodat(CWD, source.join("disk"), FileType::BlockDevice, Mode::RUSR, makedev(4000, 70_000)).unwrap();
     symlink("program", source.join("link")).unwrap();

@@ -13,7 +13,8 @@ fn tree(uploader: &mut Uploader<'_>, nodes: &[Value]) -> Id {
 }
 
 fn node(name: &str, kind: &str, mut fields: Value) -> Value {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     for (key, value) in json!({"name": name, "type": kind, "mode": 0o700, "uid": uid, "gid": gid}).as_object().unwrap()
     {
         fields.as_object_mut().unwrap().entry(key).or_insert(value.clone());

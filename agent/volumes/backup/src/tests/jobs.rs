@@ -56,7 +56,8 @@ fn a_probe_ties_the_place_to_its_password() {
 fn a_sequence_is_saved_once_and_orders_the_list() {
     let world = World::new();
     world.write("file", "12345");
-    let (later, earlier) = (world.save(10), world.save(9));
+    let later = world.save(10);
+    let earlier = world.save(9);
     let Save { at, labels, .. } = world.request(10);
     assert_eq!(later, Backup { sequence: 10, at, files: 1, size: 5, labels, ..later.clone() });
     world.write("other", "x");
@@ -70,8 +71,8 @@ fn a_dump_is_stored_beside_the_folder() {
     fs::write(world.at("output"), "select 1").unwrap();
     world.run(Job::Save(Save { dump: Some(world.at("output")), ..world.request(1) })).unwrap();
     let session = world.session();
-    let ((backup, tree), index) =
-        (Snapshots::load(&session).unwrap().backups().remove(0), Index::load(&session).unwrap());
+    let (backup, tree) = Snapshots::load(&session).unwrap().backups().remove(0);
+    let index = Index::load(&session).unwrap();
     let mut trees = TreeReader::new(&session, &index);
     let top = trees.open(tree).unwrap().find(&session, TOP).unwrap().unwrap().subtree.unwrap();
     let dump = trees.open(top).unwrap().find(&session, DUMP).unwrap().unwrap();
@@ -81,7 +82,8 @@ fn a_dump_is_stored_beside_the_folder() {
 
 #[test]
 fn an_insertion_adds_only_the_chunks_around_it() {
-    let (world, mut content) = (World::new(), noise(1, 2_000_000));
+    let world = World::new();
+    let mut content = noise(1, 2_000_000);
     world.write("dump", &content);
     assert!(world.save(1).added > 2_000_000);
     content.insert(100_000, 7);
@@ -100,7 +102,8 @@ fn a_file_is_skipped_only_if_it_had_settled_when_it_was_read() {
     };
     // It creates the repository, which takes time.
     world.save(1);
-    let (started, path) = (std::time::Instant::now(), world.write("a/changes", "before"));
+    let started = std::time::Instant::now();
+    let path = world.write("a/changes", "before");
     world.write("a/stays", "stays");
     world.save(2);
     let was_young = started.elapsed() < Duration::from_secs(2);
@@ -143,7 +146,9 @@ fn a_restore_reads_many_blobs_with_few_requests() {
     for number in 0..200 {
         world.write(&format!("{}/{number}", number / 4), noise(number, 2048));
     }
-    let (backup, requests, progress) = (world.save(1), Arc::new(Mutex::new(0)), Progress::default());
+    let backup = world.save(1);
+    let requests = Arc::new(Mutex::new(0));
+    let progress = Progress::default();
     let counter = requests.clone();
     let session = before_each_pack(&world, move || {
         *counter.lock() += 1;

@@ -41,7 +41,8 @@ fn a_file_that_is_stored_wrongly_fails_the_backup_and_blocks_no_other() {
     for kind in [Kind::Pack, Kind::Index, Kind::Snapshot] {
         let bucket = Bucket::new();
         let first = saved(bucket.save(1, 1, "all"));
-        let (old, disk) = (bucket.names(kind), bucket.clone());
+        let old = bucket.names(kind);
+        let disk = bucket.clone();
         let faulty = bucket.before(move |call| {
             if let Call::Get(name) = call
                 && name.kind == kind
@@ -75,7 +76,8 @@ fn a_backup_is_read_back_after_its_prune() {
     for kind in [Kind::Pack, Kind::Index, Kind::Snapshot] {
         let bucket = Bucket::new();
         saved(bucket.save(1, 1, "all"));
-        let (other, last_step) = (bucket.clone(), Call::Remove(bucket.names(Kind::Index)[0]));
+        let other = bucket.clone();
+        let last_step = Call::Remove(bucket.names(Kind::Index)[0]);
         let client = bucket.before(move |call| {
             if call == last_step {
                 other.names(kind).into_iter().try_for_each(|name| other.remove(name))
@@ -101,7 +103,8 @@ fn a_backup_and_a_removal_that_see_no_locks_leave_no_needed_pack_marked() {
         } else {
             bucket.before_writing(Kind::Index, |other| drop(saved(other.save(2, 1, "all")))).run(remove).unwrap();
         }
-        let (session, blob) = (bucket.session(), Id::of(&noise(1, 20_000)));
+        let session = bucket.session();
+        let blob = Id::of(&noise(1, 20_000));
         assert!(Index::load(&session).unwrap().can_reuse(&session, crate::format::BlobKind::Data, blob));
     }
 }

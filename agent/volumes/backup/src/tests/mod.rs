@@ -62,7 +62,8 @@ impl World {
 
     /// Reaches the same target through `serve`.
     fn over_socket(mut self) -> Self {
-        let (listener, root) = (UnixListener::bind(self.at("socket")).unwrap(), self.at("target"));
+        let listener = UnixListener::bind(self.at("socket")).unwrap();
+        let root = self.at("target");
         std::thread::spawn(move || {
             listener.incoming().for_each(|stream| _ = serve(&root, &|path| path == PATH, &mut stream.unwrap()));
         });

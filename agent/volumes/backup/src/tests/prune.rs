@@ -111,9 +111,9 @@ fn marked_packs_are_read_and_return_for_a_backup_that_ran_beside_the_prune() {
 fn a_backup_that_cannot_be_read_whole_prevents_any_change() {
     let (world, _) = partly_used();
     fs::remove_file(world.files(Kind::Pack).remove(0)).unwrap();
-    let before = [Kind::Index, Kind::Pack].map(|kind| BTreeSet::from_iter(world.files(kind)));
+    let before = [Kind::Index, Kind::Pack].map(|kind| world.files(kind).into_iter().collect::<BTreeSet<_>>());
     assert!(matches!(prune_after(2, &mut world.session()), Err(Error::Damaged { .. })));
-    assert_eq!([Kind::Index, Kind::Pack].map(|kind| BTreeSet::from_iter(world.files(kind))), before);
+    assert_eq!([Kind::Index, Kind::Pack].map(|kind| world.files(kind).into_iter().collect::<BTreeSet<_>>()), before);
 }
 
 /// Release 0.3.0 pruned with the library rustic_core. Its worker saved a file of 6,000 bytes, then `kept` in its place,
@@ -172,7 +172,7 @@ fn a_restore_takes_another_copy_of_each_damaged_blob() {
     let (world, backup) = partly_used();
     let before = world.files(Kind::Pack);
     prune_after(0, &mut world.session()).unwrap();
-    let copies = Vec::from_iter(world.files(Kind::Pack).into_iter().filter(|pack| !before.contains(pack)));
+    let copies: Vec<_> = world.files(Kind::Pack).into_iter().filter(|pack| !before.contains(pack)).collect();
     assert!(!copies.is_empty());
     copies.iter().for_each(|copy| fs::write(copy, vec![0; fs::read(copy).unwrap().len()]).unwrap());
     world.assert_restores(&backup);

@@ -41,7 +41,8 @@ fn a_backup_that_was_reported_as_saved_can_be_restored() {
     let (first, end) = seeds.split_once("..").expect("SKEP_SEEDS is like 0..100");
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         println!("SKEP_SEEDS={seed}..{} cargo test -p skep-backup --lib seeded", seed + 1);
-        let (bucket, rng) = (Bucket::new(), StdRng::seed_from_u64(seed));
+        let bucket = Bucket::new();
+        let rng = StdRng::seed_from_u64(seed);
         let mut trial = Trial { bucket, rng, sequence: 0, promised: Vec::new(), scheduled: Vec::new() };
         (0..ROUNDS).for_each(|_| trial.round());
         trial.finish();
@@ -53,16 +54,20 @@ impl Trial {
         let count = *[1, 2, 2, 3].choose(&mut self.rng).unwrap();
         let queue = Mutex::new(((0..count).collect(), StdRng::from_rng(&mut self.rng)));
         let turns = Arc::new(Turns { queue, changed: Condvar::new() });
-        let jobs = Vec::from_iter((0..count).map(|number| (self.client(&turns, number), self.job())));
+        let jobs: Vec<_> = (0..count).map(|number| (self.client(&turns, number), self.job())).collect();
         let outcomes = std::thread::scope(|scope| {
-            let threads = Vec::from_iter(jobs.iter().enumerate().map(|(number, (client, (job, _)))| {
-                let running = Running(&turns, number);
-                scope.spawn(move || {
-                    let _running = running;
-                    client.run(job.clone())
+            let threads: Vec<_> = jobs
+                .iter()
+                .enumerate()
+                .map(|(number, (client, (job, _)))| {
+                    let running = Running(&turns, number);
+                    scope.spawn(move || {
+                        let _running = running;
+                        client.run(job.clone())
+                    })
                 })
-            }));
-            Vec::from_iter(threads.into_iter().map(|thread| thread.join().unwrap()))
+                .collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
         });
         for ((_, (job, content)), outcome) in jobs.into_iter().zip(outcomes) {
             match outcome {
@@ -83,7 +88,8 @@ impl Trial {
     }
 
     fn client(&mut self, turns: &Arc<Turns>, number: usize) -> Bucket {
-        let (turns, requests_left) = (turns.clone(), Mutex::new(self.rng.random_range(0..400)));
+        let turns = turns.clone();
+        let requests_left = Mutex::new(self.rng.random_range(0..400));
         let dies_in_prune = self.rng.random_bool(0.3);
         let client = self.bucket.before(move |call| {
             turns.wait(number, call);

@@ -39,7 +39,8 @@ fn names(folder: &Path) -> Vec<String> {
 #[test]
 fn a_client_reaches_only_a_repository_that_is_allowed() {
     let folder = TempDir::new().unwrap();
-    let (root, absolute) = (folder.path().join("root"), folder.path().join("a").display().to_string());
+    let root = folder.path().join("root");
+    let absolute = folder.path().join("a").display().to_string();
     let paths = ["other", "", "..", "../a", "a/../b", "a//b", "a/", "./other", "a\0", &absolute];
     for bytes in paths.map(|path| upload(FORMAT, path)).into_iter().chain([upload(FORMAT + 1, "a")]) {
         assert!(matches!(serve(&root, &|path| path != "other", &mut Sent(&bytes)), Err(Error::Refused { .. })));
@@ -49,7 +50,8 @@ fn a_client_reaches_only_a_repository_that_is_allowed() {
 
 #[test]
 fn an_upload_that_breaks_off_leaves_no_file() {
-    let (folder, bytes) = (TempDir::new().unwrap(), upload(FORMAT, "a"));
+    let folder = TempDir::new().unwrap();
+    let bytes = upload(FORMAT, "a");
     let result = serve(folder.path(), &|_| true, &mut Sent(&bytes[..bytes.len() - 1]));
     assert!(matches!(result, Err(Error::Connection { .. })));
     assert_eq!(names(folder.path()), ["\"a\""]);
@@ -66,7 +68,8 @@ fn the_client_learns_why_the_server_failed() {
 
 #[test]
 fn the_locks_of_a_connection_end_with_it() {
-    let (folder, mut bytes) = (TempDir::new().unwrap(), upload(FORMAT, "a"));
+    let folder = TempDir::new().unwrap();
+    let mut bytes = upload(FORMAT, "a");
     wire::send(&mut bytes, &Request::Put { name: Name { kind: Kind::Lock, id: Id::of(b"x") }, length: 1 }, b"x")
         .unwrap();
     serve(folder.path(), &|_| true, &mut Sent(&bytes)).unwrap();
@@ -82,7 +85,8 @@ proptest! {
         range in any::<(u64, u64)>(),
         tail in prop::collection::vec(any::<u8>(), 0..40),
     ) {
-        let (folder, mut bytes) = (TempDir::new().unwrap(), upload(FORMAT, "a"));
+        let folder = TempDir::new().unwrap();
+let mut bytes = upload(FORMAT, "a");
         let get = Request::Get { name: Name::CONFIG, range: Some(range.0..range.1) };
         for request in [get, Request::List(Kind::Pack), Request::Remove(Name::CONFIG)] {
             wire::send(&mut bytes, &request, &[]).unwrap();

@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn a_bucket_over_its_quota_loses_old_unused_packs_until_it_takes_a_file() {
     let bucket = Bucket::new();
-    let backups = Vec::from_iter((1..5).map(|number| saved(bucket.save(number, number, "all"))));
+    let backups: Vec<_> = (1..5).map(|number| saved(bucket.save(number, number, "all"))).collect();
     bucket.state().quota = Some(60_000);
     assert!(matches!(bucket.save(5, 5, "last=1"), Err(Error::Full { .. })));
     let forget = || bucket.run(Job::Forget { keep: "last=1".parse().unwrap(), lineage: "own".into() });

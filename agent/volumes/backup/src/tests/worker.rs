@@ -28,7 +28,8 @@ fn shell(script: &str) -> Command {
 
 #[tokio::test]
 async fn a_worker_reports_progress_and_its_result() {
-    let (world, seen) = (World::new(), Mutex::new((0, 0)));
+    let world = World::new();
+    let seen = Mutex::new((0, 0));
     world.write("file", "12345");
     let job = Job::Save(world.request(1));
     let outcome = worker::run(command(), &world.repository, &job, |bytes, size| *seen.lock() = (bytes, size));

@@ -32,7 +32,8 @@ impl<'a> Chunks<'a> {
 
     /// Reads only `range` from now on: whole blocks or up to the end of the file, and after the previous range.
     pub fn select(&mut self, range: &Range<u64>) {
-        (self.position, self.end) = (self.position.max(range.start), range.end);
+        self.position = self.position.max(range.start);
+        self.end = range.end;
     }
 
     /// Returns the number of a block, and the content from there: whole blocks, or up to the end of the file.
@@ -89,7 +90,7 @@ pub fn whole_blocks<'a>(bytes: impl IntoIterator<Item = &'a Range<u64>>, size: u
     let round = |range: &Range<u64>| {
         range.start / BLOCK_BYTES * BLOCK_BYTES..range.end.min(size).next_multiple_of(BLOCK_BYTES).min(size)
     };
-    let mut ranges = Vec::from_iter(bytes.into_iter().map(round).filter(|range| !range.is_empty()));
+    let mut ranges: Vec<_> = bytes.into_iter().map(round).filter(|range| !range.is_empty()).collect();
     ranges.sort_unstable_by_key(|range| range.start);
     ranges.dedup_by(|next, previous| {
         let touches = next.start <= previous.end;

@@ -32,7 +32,8 @@ pub fn read(file: &File, mut range: Range<u64>, request: &mut Fiemap, list: &mut
     while !range.is_empty() {
         let found = request.read(file.as_fd(), &range)?;
         for raw in found {
-            let (start, end) = (raw.logical.max(range.start), raw.logical.saturating_add(raw.length).min(range.end));
+            let start = raw.logical.max(range.start);
+            let end = raw.logical.saturating_add(raw.length).min(range.end);
             let flags = raw.flags & !LAST;
             if start < end && flags != UNWRITTEN {
                 let shift = (flags == SHARED).then(|| raw.physical.wrapping_sub(raw.logical));
@@ -49,9 +50,12 @@ pub fn read(file: &File, mut range: Range<u64>, request: &mut Fiemap, list: &mut
 
 /// The ranges before `end` in which the files neither share blocks nor both have a hole, in steps for cloning.
 pub fn differences(mut source: &[Extent], mut copy: &[Extent], end: u64) -> Vec<Range<u64>> {
-    let (mut steps, mut position, mut pieces) = (Vec::<Range<u64>>::new(), 0, 0);
+    let mut steps = Vec::<Range<u64>>::new();
+    let mut position = 0;
+    let mut pieces = 0;
     while position < end {
-        let ((one, one_ends), (other, other_ends)) = (advance(&mut source, position), advance(&mut copy, position));
+        let (one, one_ends) = advance(&mut source, position);
+        let (other, other_ends) = advance(&mut copy, position);
         let mut next = one_ends.min(other_ends).min(end);
         let is_equal = match (one, other) {
             (None, None) => true,
@@ -62,7 +66,8 @@ pub fn differences(mut source: &[Extent], mut copy: &[Extent], end: u64) -> Vec<
             next = next.min(position + CLONE_STEP);
             match steps.last_mut() {
                 Some(last) if last.end == position && pieces < EXTENTS_PER_STEP && next - last.start <= CLONE_STEP => {
-                    (last.end, pieces) = (next, pieces + 1);
+                    last.end = next;
+                    pieces = pieces + 1;
                 }
                 Some(_) | None => {
                     steps.push(position..next);
@@ -115,7 +120,7 @@ mod tests {
     fn a_step_is_limited_in_bytes_and_in_extents() {
         let end = CLONE_STEP + 1;
         assert_eq!(differences(&[extent(0, end, None)], &[], end), [0..CLONE_STEP, CLONE_STEP..end]);
-        let many = Vec::from_iter((0..300).map(|at| extent(at, at + 1, Some(at))));
+        let many: Vec<_> = (0..300).map(|at| extent(at, at + 1, Some(at))).collect();
         assert_eq!(differences(&many, &[], end), [0..256, 256..300]);
     }
 }

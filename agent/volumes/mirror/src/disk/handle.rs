@@ -40,7 +40,8 @@ impl Handle {
     }
 
     pub fn attributes(&self, status: &Status) -> io::Result<Attributes> {
-        let (mut xattrs, mut bytes) = (BTreeMap::new(), 0);
+        let mut xattrs = BTreeMap::new();
+        let mut bytes = 0;
         for name in self.xattr_names()? {
             let value = match self.xattr(&name) {
                 // A writer has removed it since it was listed.
@@ -60,7 +61,8 @@ impl Handle {
 
     /// The order matters: a change of the owner clears set-id bits and capabilities, and an ACL changes the mode.
     pub fn set_attributes(&self, attributes: &Attributes, is_symlink: bool) -> Result<()> {
-        let (uid, gid) = (Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid));
+        let uid = Uid::from_raw(attributes.uid);
+        let gid = Gid::from_raw(attributes.gid);
         fs::chownat(&self.file, c"", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
         self.set_xattrs(&attributes.xattrs)?;
         let mode = Mode::from_raw_mode(attributes.mode);

@@ -93,7 +93,8 @@ impl<'a> Lister<'a> {
 
     /// `None` if nothing is there.
     pub fn look_at(&self, path: &SharedPath) -> Result<Option<Entry>, Error> {
-        let (root, (parent, name)) = (self.root, path::split(path));
+        let root = self.root;
+        let (parent, name) = path::split(path);
         let found = root.open_folder(parent).and_then(|folder| inspect(&folder, name));
         let Some((status, shape)) = unless_replaced(found, Pass::Live, root, path)? else { return Ok(None) };
         if !path.is_empty() && status.is_mount_point(&self.top) {

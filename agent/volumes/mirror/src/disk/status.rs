@@ -29,7 +29,8 @@ impl Status {
 
     /// `fd` and `name` are those given to [`Status::at`].
     pub fn shape(&self, fd: impl AsFd, name: &[u8]) -> Result<Shape> {
-        let (major, minor) = (self.0.stx_rdev_major, self.0.stx_rdev_minor);
+        let major = self.0.stx_rdev_major;
+        let minor = self.0.stx_rdev_minor;
         Ok(match self.file_type() {
             FileType::Directory => Shape::Folder,
             FileType::RegularFile => Shape::File,

@@ -48,7 +48,9 @@ impl Fiemap {
 
     /// The first extents that overlap `range`.
     pub fn read(&mut self, file: BorrowedFd<'_>, range: &Range<u64>) -> io::Result<&[FiemapExtent]> {
-        let (start, length, capacity) = (range.start, range.end - range.start, EXTENTS_PER_CALL as u32);
+        let start = range.start;
+        let length = range.end - range.start;
+        let capacity = EXTENTS_PER_CALL as u32;
         self.header = FiemapHeader { start, length, capacity, ..FiemapHeader::default() };
         // SAFETY: `self` has the layout of this request, and the kernel writes at most `capacity` extents into it.
         let result = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP, std::ptr::from_mut(self)) };

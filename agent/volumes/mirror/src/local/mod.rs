@@ -35,7 +35,8 @@ impl LocalCopy {
     pub fn open(source: &Path, dir: &Path, progress: &Progress) -> Result<Self, Error> {
         progress.check()?;
         let source = Root::open(source)?;
-        let (copy, dir) = (Root::create_all(&dir.join("_data"))?, Root::open(dir)?);
+        let copy = Root::create_all(&dir.join("_data"))?;
+        let dir = Root::open(dir)?;
         let clones = can_clone(&source, &dir)?;
         let (key, table, unsynced) = match state::take(&dir, || Circumstances::read(&copy, clones, progress))? {
             Some((key, table)) => (key, table, Unsynced::nothing()),
@@ -54,7 +55,8 @@ impl LocalCopy {
 
     /// Runs live passes over all copies until a further one would not shorten the last pass.
     pub fn catch_up(copies: &mut [Self], progress: &Progress) -> Result<(), Error> {
-        let (clones, mut times) = (copies.iter().all(|copy| copy.clones), Vec::new());
+        let clones = copies.iter().all(|copy| copy.clones);
+        let mut times = Vec::new();
         while needs_pass(clones, &times) {
             let began = Instant::now();
             copies.iter_mut().try_for_each(|copy| copy.pass(Pass::Live, progress).map(drop))?;
@@ -75,7 +77,8 @@ impl LocalCopy {
     /// Makes the copy durable. With `keep_state`, the next `open` and its passes skip unchanged files.
     pub fn close(mut self, keep_state: bool, progress: &Progress) -> Result<(), Error> {
         progress.check()?;
-        let (table, copy) = (self.source.table()?, &self.writer.root);
+        let table = self.source.table()?;
+        let copy = &self.writer.root;
         self.writer.unsynced.sync(copy, table, progress)?;
         if keep_state {
             state::keep(&self.dir, &Circumstances::read(copy, self.clones, progress)?, &self.key, table)?;
@@ -121,7 +124,7 @@ mod tests {
     #[test]
     fn live_passes_end_when_they_are_short_or_steady_or_many() {
         let passes = |clones, millis: &[u64]| {
-            let times = Vec::from_iter(millis.iter().copied().map(Duration::from_millis));
+            let times: Vec<_> = millis.iter().copied().map(Duration::from_millis).collect();
             (0..=times.len()).find(|&count| !needs_pass(clones, &times[..count]))
         };
         assert_eq!(passes(true, &[900, 200, 40, 10]), Some(3));

@@ -65,7 +65,9 @@ pub fn decode(body: &[u8]) -> Result<(Circumstances, Key, Table), Error> {
     let (key, mut table) = inventory::read(&mut rest)?;
     let mut input = Input::new(rest);
     for id in table.names().map(|(_, id)| id).collect::<Vec<InodeId>>() {
-        let (inode, number, born) = (&mut table[id], input.read()?, input.read()?);
+        let inode = &mut table[id];
+        let number = input.read()?;
+        let born = input.read()?;
         inode.origin = NonZeroU32::new(born).map(|born| Identity { number, born });
         (inode.settled_at, inode.allocated) = (input.read()?, input.read()?);
     }

@@ -17,7 +17,8 @@ pub fn apply(replica: &mut Replica, input: &mut dyn Read, progress: &Progress) -
     let Record::Begin { kind, files, size } = records.read()? else { return Err(OUT_OF_ORDER) };
     progress.set_size(size);
     check_space(&replica.root, &replica.table, size)?;
-    let (mut open, mut sent) = (None::<Edit>, 0);
+    let mut open = None::<Edit>;
+    let mut sent = 0;
     loop {
         progress.check()?;
         if records.is_empty() {

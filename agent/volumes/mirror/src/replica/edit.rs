@@ -44,8 +44,11 @@ impl Edit {
         replica.unsynced.add(self.inode.path(), &shape);
         self.inode.write_rest(&replica.root, &replica.unsynced)?;
         let inode = &mut replica.table[self.id];
-        (inode.shape, inode.attributes) = (shape, Some(hash_attributes(&mut replica.hasher, &attributes)));
-        (inode.size, inode.allocated, inode.blocks) = (status.stamp().size, status.allocated(), self.blocks.finish());
+        inode.shape = shape;
+        inode.attributes = Some(hash_attributes(&mut replica.hasher, &attributes));
+        inode.size = status.stamp().size;
+        inode.allocated = status.allocated();
+        inode.blocks = self.blocks.finish();
         Ok(())
     }
 }

@@ -18,7 +18,8 @@ pub struct Capture(PassSummary);
 impl Capture {
     /// `live` are the figures of the live pass before it.
     pub fn begin(live: PassSummary, out: &mut dyn Write) -> Result<Self, Error> {
-        let (PassSummary { files, size, .. }, mut frames) = (live, FrameWriter::new(out));
+        let PassSummary { files, size, .. } = live;
+        let mut frames = FrameWriter::new(out);
         frames.push(&Record::Begin { kind: Pass::Last, files, size })?;
         frames.flush()?;
         Ok(Self(PassSummary { read: 0, sent: 0, ..live }))
@@ -29,7 +30,9 @@ impl Capture {
         let before = self.0.read;
         self.step(source, Pass::Live, out, progress, |sender| {
             let Source { root, table, traced: Some(traced), .. } = &*sender.source else { return Ok(()) };
-            let (lister, mut files, mut buffer) = (Lister::new(root)?, Vec::new(), vec![0; CHUNK]);
+            let lister = Lister::new(root)?;
+            let mut files = Vec::new();
+            let mut buffer = vec![0; CHUNK];
             for path in traced.written_paths() {
                 let found = lister.look_at(&path)?.zip(table.get(&path));
                 files.extend(found.filter(|(entry, id)| {
@@ -64,7 +67,8 @@ impl Capture {
 
     /// The digest covers the whole table, so it is computed when the writers run again.
     pub fn end(self, source: &Source, out: &mut dyn Write) -> Result<(), Error> {
-        let (table, mut frames) = (source.table()?, FrameWriter::resume(out));
+        let table = source.table()?;
+        let mut frames = FrameWriter::resume(out);
         let digest = Some(digest(table, table.names().map(|(path, id)| (&**path, id))));
         frames.push(&Record::End { read: self.0.read, digest })?;
         frames.flush()

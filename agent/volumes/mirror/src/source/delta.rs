@@ -36,9 +36,12 @@ pub fn send(
     if inode.is_some_and(|id| sender.source.is_current(id, &entry.stamp)) {
         return Ok(inode);
     }
-    let (path, kind, now) = (&*entry.path, sender.summary.kind, Now::read());
+    let path = &*entry.path;
+    let kind = sender.summary.kind;
+    let now = Now::read();
     let Some((handle, status)) = open(sender, entry)? else { return Ok(None) };
-    let (source, stamp) = (&mut *sender.source, status.stamp());
+    let source = &mut *sender.source;
+    let stamp = status.stamp();
     let settle =
         || source.rules.settle(kind, now, &handle, &entry.shape, &stamp).source_context("flush", &source.root, path);
     let is_settled = source.written.is_none() && source.write_errors.attempt(settle)?;
@@ -86,15 +89,19 @@ pub fn send(
     }
 
     let inode = &mut sender.source.table[id];
-    (inode.attributes, inode.size, inode.blocks) = (hash, stamp.size, blocks);
+    inode.attributes = hash;
+    inode.size = stamp.size;
+    inode.blocks = blocks;
     inode.allocated = status.allocated();
-    (inode.origin, inode.settled_at) = (Some(stamp.identity), is_settled.then_some(stamp.changed));
+    inode.origin = Some(stamp.identity);
+    inode.settled_at = is_settled.then_some(stamp.changed);
     Ok(Some(id))
 }
 
 /// Opens the entry if its path still leads to the inode that the scan saw.
 fn open(sender: &Sender<'_, '_>, entry: &Entry) -> Result<Option<(Handle, Status)>, Error> {
-    let (root, path) = (&sender.source.root, &*entry.path);
+    let root = &sender.source.root;
+    let path = &*entry.path;
     let opened = match root.open_inode(path, OFlags::RDONLY) {
         // `WouldBlock`: a writer holds a lease on the file.
         Err(error) if is_replaced(&error) || error.kind() == io::ErrorKind::WouldBlock => None,

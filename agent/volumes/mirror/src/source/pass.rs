@@ -97,7 +97,8 @@ fn note_unsettled(source: &mut Source, entries: &[Entry], targets: &[Target]) {
 impl Sender<'_, '_> {
     /// Makes the copy equal to these entries. Returns the inode of the copy for each.
     pub fn compare(&mut self, entries: &[Entry], plan: Plan) -> Result<Vec<Target>, Error> {
-        let (Plan { mut targets, removals, anchors }, mut buffer) = (plan, vec![0; CHUNK]);
+        let Plan { mut targets, removals, anchors } = plan;
+        let mut buffer = vec![0; CHUNK];
         let mut parking = self.remove_names(removals)?;
         self.add_names(entries, &mut targets, anchors, &mut parking, &mut buffer)?;
         if let Output::Folder { writer, .. } = &mut self.out {
@@ -171,7 +172,9 @@ impl Sender<'_, '_> {
                 targets[first].inode = Some(id);
                 is_compared[first] = true;
             }
-            if let Some(id) = targets[first].inode.filter(|_| entry.links > 1) {
+            if let Some(id) = targets[first].inode
+                && entry.links > 1
+            {
                 anchors.entry(id).or_insert_with(|| entry.path.clone());
             }
         }

@@ -17,17 +17,19 @@ pub struct Scope {
 
 /// No writer may run. `None` if hard links have changed: the inode's other names may be anywhere.
 pub fn find(source: &Source, traced: &Traced, progress: &Progress) -> Result<Option<Scope>, Error> {
-    let (table, mut lister) = (&source.table, Lister::new(&source.root)?);
+    let table = &source.table;
+    let mut lister = Lister::new(&source.root)?;
     let mut found = BTreeMap::<SharedPath, (Option<Entry>, Option<InodeId>)>::new();
     // With whether the path comes from its folder's list. The root's time changes in the copy when a name is parked.
-    let mut pending = Vec::from_iter(traced.changed_paths().map(|path| (path.clone(), false)));
+    let mut pending: Vec<_> = traced.changed_paths().map(|path| (path.clone(), false)).into_iter().collect();
     pending.push((table.share(b""), true));
     while let Some((path, is_listed)) = pending.pop() {
         progress.check()?;
         if found.contains_key(&path) {
             continue;
         }
-        let (entry, old) = (lister.look_at(&path)?.filter(|entry| entry.shape != Shape::Foreign), table.get(&path));
+        let entry = lister.look_at(&path)?.filter(|entry| entry.shape != Shape::Foreign);
+        let old = table.get(&path);
         let same = entry
             .as_ref()
             .zip(old)

@@ -42,7 +42,8 @@ impl Generation {
     pub(crate) fn decode(body: &[u8]) -> Result<Self, Error> {
         const MALFORMED: Error = Error::Invalid("the name of a volume is malformed");
         let mut input = Input::new(body);
-        let (note, mut names) = (input.read::<&[u8]>()?.to_vec(), Vec::new());
+        let note = input.read::<&[u8]>()?.to_vec();
+        let mut names = Vec::new();
         for _ in 0..input.read::<u32>()? {
             names.push(str::from_utf8(input.read()?).map_err(|_| MALFORMED)?.to_owned());
         }

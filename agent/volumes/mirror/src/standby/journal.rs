@@ -65,7 +65,8 @@ impl Section<'_> {
 /// Applies the journal in `stage` to `copy`, and makes the result durable.
 pub fn replay(stage: &Path, copy: &Path, proceed: Proceed<'_>) -> Result<(), Error> {
     let open = |path| Root::open(path).map(|root| Writer::new(root, Unsynced::nothing()));
-    let (mut stage, mut copy) = (open(stage)?, open(copy)?);
+    let mut stage = open(stage)?;
+    let mut copy = open(copy)?;
     apply(&mut stage, &mut copy, proceed).map_err(|error| {
         if let Error::Connection(cause) = error {
             return Error::Disk { action: "read", path: stage.root.shown(FILE), cause };
@@ -82,7 +83,8 @@ pub fn replay(stage: &Path, copy: &Path, proceed: Proceed<'_>) -> Result<(), Err
 
 fn apply(stage: &mut Writer, copy: &mut Writer, proceed: Proceed<'_>) -> Result<(), Error> {
     let (handle, status) = stage.root.open_inode(FILE, OFlags::RDONLY).context("open", &stage.root, FILE)?;
-    let (mut file, mut is_in_copy) = (handle.file(), false);
+    let mut file = handle.file();
+    let mut is_in_copy = false;
     while !is_in_copy {
         read_records(&mut file, |record| {
             proceed()?;

@@ -219,7 +219,8 @@ impl Standby {
                 }
             }
         }
-        let (mut growth, mut has_journal) = (0, false);
+        let mut growth = 0;
+        let mut has_journal = false;
         for (volume, stage) in self.volumes.iter_mut().zip(stages) {
             match stage {
                 Some(stage) if stage.is_empty() => remove_tree(&store.stage(&volume.name))?,

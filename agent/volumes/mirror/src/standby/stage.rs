@@ -65,7 +65,9 @@ impl Stage {
     pub fn create(path: &Path) -> Result<Self, Error> {
         let root = Root::create_all(path)?;
         let journal = Journal::create(&root)?;
-        let (unsynced, inodes, names) = (Unsynced::nothing(), HashMap::new(), Names::default());
+        let unsynced = Unsynced::nothing();
+        let inodes = HashMap::new();
+        let names = Names::default();
         let changes = Changes { root, unsynced, inodes, next_number: 0, names, journaled: 0, is_empty: true };
         Ok(Self { journal, changes })
     }
@@ -74,7 +76,8 @@ impl Stage {
     pub fn receive(&mut self, replica: &mut Replica, input: &mut dyn Read, progress: &Progress) -> Result<Pass, Error> {
         let journal = self.journal.section(&self.changes.root);
         let mut receiver = Receiver { changes: &mut self.changes, replica, journal, progress };
-        let (mut kind, mut open) = (None, None);
+        let mut kind = None;
+        let mut open = None;
         read_records(input, |record| match (record, kind) {
             (Record::Begin { kind: first, size, .. }, None) => {
                 kind = Some(first);
@@ -209,7 +212,8 @@ impl Receiver<'_> {
     }
 
     fn close(&mut self, edit: Edit, attributes: Attributes, kind: Pass) -> Result<(), Error> {
-        let (changes, inode) = (&mut *self.changes, &mut self.replica.table[edit.id]);
+        let changes = &mut *self.changes;
+        let inode = &mut self.replica.table[edit.id];
         if attributes.xattr_bytes() > MAX_XATTR_BYTES {
             return Err(Error::Invalid("an inode has more than 512 KiB of extended attributes"));
         }
@@ -239,7 +243,8 @@ impl Receiver<'_> {
             }
         };
         inode.attributes = Some(hash_attributes(&mut self.replica.hasher, &stored));
-        (inode.size, inode.blocks) = (edit.size, edit.blocks.finish());
+        inode.size = edit.size;
+        inode.blocks = edit.blocks.finish();
         inode.allocated = (inode.blocks.len().max(1) * BLOCK) as u64;
         Ok(())
     }
@@ -252,7 +257,8 @@ impl Receiver<'_> {
         if self.replica.table[id].shape == Shape::Foreign {
             return Err(Error::Invalid("a change does not suit the type of its entry"));
         }
-        let (staged, copy) = (self.changes.add_inode(id, false), &self.replica.root);
+        let staged = self.changes.add_inode(id, false);
+        let copy = &self.replica.root;
         self.changes.root.link_from(copy, path, &staged.name).context("create a hard link to", copy, path)?;
         Ok(staged)
     }

@@ -18,7 +18,8 @@ impl Disk {
     }
 
     pub fn within(kind: &str, scratch: TempDir) -> Self {
-        let (image, path) = (scratch.path().join("image"), scratch.path().join("disk"));
+        let image = scratch.path().join("image");
+        let path = scratch.path().join("disk");
         fs::create_dir(&path).unwrap();
         File::create(&image).unwrap().set_len(512 << 20).unwrap();
         run(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image));

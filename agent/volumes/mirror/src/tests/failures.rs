@@ -41,7 +41,8 @@ fn damaged_content_fails_the_digest() {
 #[test]
 fn after_a_failed_stream_both_sides_must_be_opened_again() {
     let folders = Folders::copy_in_memory();
-    let (Pair { mut source, mut replica }, progress) = (folders.open(), Progress::default());
+    let Pair { mut source, mut replica } = folders.open();
+    let progress = Progress::default();
     assert!(source.pass(Pass::Live, &mut &mut [0; 8][..], &progress).unwrap_err().is_connection());
     let error = replica.apply(&mut std::io::empty(), &progress).unwrap_err();
     assert_eq!(error.to_string(), "the connection to the other node failed: the stream ended early");
@@ -55,7 +56,8 @@ fn after_a_failed_stream_both_sides_must_be_opened_again() {
 fn cancelling_ends_a_running_pass_and_later_calls() {
     let folders = Folders::copy_in_memory();
     folders.write("file", "x");
-    let (mut pair, progress) = (folders.open(), Progress::default());
+    let mut pair = folders.open();
+    let progress = Progress::default();
     let mut out = AfterScan::new(|| progress.cancel());
     assert!(matches!(pair.source.pass(Pass::Live, &mut out, &progress), Err(Error::Cancelled)));
     assert!(matches!(pair.replica.apply(&mut out.stream.as_slice(), &progress), Err(Error::Cancelled)));

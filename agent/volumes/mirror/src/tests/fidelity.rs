@@ -28,7 +28,8 @@ fn acl() -> Vec<u8> {
 
 /// The ranges of a file that are not holes.
 fn extents(path: &Path) -> Vec<(u64, u64)> {
-    let (file, mut found) = (File::open(path).unwrap(), Vec::<(u64, u64)>::new());
+    let file = File::open(path).unwrap();
+    let mut found = Vec::<(u64, u64)>::new();
     while let Ok(start) = rustix::fs::seek(&file, SeekFrom::Data(found.last().map_or(0, |last| last.1))) {
         found.push((start, rustix::fs::seek(&file, SeekFrom::Hole(start)).unwrap()));
     }
@@ -43,7 +44,8 @@ fn content_of_any_length_is_copied() {
         folders.write(format!("a/b/{length}"), content(1, length));
     }
     let allocated = |name: &PathBuf| folders.at(name).metadata().unwrap().blocks() * 512;
-    let (size, bytes) = (walk::names(&folders.from).iter().map(allocated).sum(), lengths.iter().sum());
+    let size = walk::names(&folders.from).iter().map(allocated).sum();
+    let bytes = lengths.iter().sum();
     assert_eq!(folders.copy(), PassSummary { kind: Pass::Last, files: 7, size, read: bytes, sent: bytes });
 }
 
@@ -79,7 +81,8 @@ fn a_folder_keeps_its_time_when_a_file_in_it_is_replaced_without_trace() {
 #[test]
 fn extended_attributes_and_acls_are_set_changed_and_removed() {
     let folders = Folders::on_disk();
-    let (file, plain) = (folders.write("folder/file", "x"), folders.write("folder/plain", "x"));
+    let file = folders.write("folder/file", "x");
+    let plain = folders.write("folder/plain", "x");
     set_xattr(&file, b"user.\xff", &content(0, 1000));
     set_xattr(&file, "user.empty", b"");
     set_xattr(&file, "system.posix_acl_access", &acl());

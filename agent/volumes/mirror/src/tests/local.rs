@@ -23,7 +23,8 @@ impl Folders {
     /// Runs `passes`, closes, and compares the folders. Returns the bytes read and written.
     #[track_caller]
     pub fn snapshot(&self, passes: &[Pass], keep_state: bool) -> (u64, u64) {
-        let (mut copy, progress) = (self.open_local(), Progress::default());
+        let mut copy = self.open_local();
+        let progress = Progress::default();
         let summaries: Vec<_> = passes.iter().map(|kind| copy.pass(*kind, &progress).unwrap()).collect();
         copy.close(keep_state, &progress).unwrap();
         assert_eq!(walk::walk(&self.to.join("_data")), walk::walk(&self.from));
@@ -31,7 +32,8 @@ impl Folders {
     }
 
     pub fn on(disk: &Disk) -> Self {
-        let (from, to) = (disk.path.join("from"), disk.path.join("to"));
+        let from = disk.path.join("from");
+        let to = disk.path.join("to");
         fs::create_dir(&from).unwrap();
         Self { from, to, ..Self::copy_in_memory() }
     }
@@ -43,7 +45,8 @@ fn ctime(path: &Path) -> (i64, i64) {
 
 /// Changes the tree before each pass, and opens the copy again for each round.
 fn run_rounds(folders: &Folders, rounds: Vec<([Changes; 2], bool)>) {
-    let (mut writer, progress) = (Writer::new(&folders.from), Progress::default());
+    let mut writer = Writer::new(&folders.from);
+    let progress = Progress::default();
     for (batches, keep_state) in rounds {
         let mut copy = folders.open_local();
         for (kind, changes) in [Pass::Live, Pass::Last].into_iter().zip(batches) {
@@ -107,7 +110,9 @@ fn a_state_is_not_believed_if_it_or_the_copy_has_changed_or_a_run_was_not_closed
 fn a_last_pass_fails_beside_a_writer_and_cannot_be_closed() {
     let folders = Folders::copy_in_memory();
     let file = folders.write("file", content(0, 100 * BLOCK));
-    let (mut copy, progress, is_stopped) = (folders.open_local(), Progress::default(), AtomicBool::new(false));
+    let mut copy = folders.open_local();
+    let progress = Progress::default();
+    let is_stopped = AtomicBool::new(false);
     let error = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_stopped.load(Ordering::Relaxed) {
@@ -179,7 +184,9 @@ fn live_passes_clone_a_file_whose_size_keeps_changing() {
     let disk = Disk::new("xfs");
     let folders = Folders::on(&disk);
     let file = folders.write("file", content(0, 9 * BLOCK));
-    let (mut copy, progress, is_stopped) = (folders.open_local(), Progress::default(), AtomicBool::new(false));
+    let mut copy = folders.open_local();
+    let progress = Progress::default();
+    let is_stopped = AtomicBool::new(false);
     let passes: Result<Vec<_>, _> = std::thread::scope(|scope| {
         scope.spawn(|| {
             for step in (1..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {

@@ -67,7 +67,8 @@ impl Folders {
     }
 
     fn within(first: TempDir, second: TempDir) -> Self {
-        let (from, to) = (first.path().join("from"), second.path().join("to"));
+        let from = first.path().join("from");
+        let to = second.path().join("to");
         fs::create_dir(&from).unwrap();
         Self { from, to, _scratch: [first, second] }
     }

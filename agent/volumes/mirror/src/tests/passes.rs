@@ -37,7 +37,8 @@ fn a_file_is_read_again_if_it_was_young_or_read_by_a_last_pass() {
 
 #[test]
 fn a_second_store_into_a_mapped_page_is_noticed_on_disk_and_in_memory() {
-    let (in_memory, scratch) = (Folders::copy_in_memory(), memory_folder());
+    let in_memory = Folders::copy_in_memory();
+    let scratch = memory_folder();
     for folders in [Folders::copy_in_memory(), Folders { from: scratch.path().into(), ..in_memory }] {
         let mapping = Mapping::new(edit(&folders.write("file", content(0, BLOCK))), BLOCK as usize);
         mapping.store(0, 100);
@@ -132,7 +133,8 @@ fn nothing_is_read_beyond_an_inventory_or_a_pass() {
     assert_eq!(input, b"rest");
 
     let stream = [pair.stream(Pass::Live), pair.stream(Pass::Last), b"rest".to_vec()].concat();
-    let (mut input, progress) = (stream.as_slice(), Progress::default());
+    let mut input = stream.as_slice();
+    let progress = Progress::default();
     let summaries = [(); 2].map(|()| pair.replica.apply(&mut input, &progress).unwrap());
     assert_eq!((summaries.map(|summary| summary.kind), input), ([Pass::Live, Pass::Last], &b"rest"[..]));
     assert_eq!((progress.bytes(), progress.size()), (100 * BLOCK, summaries[1].size));

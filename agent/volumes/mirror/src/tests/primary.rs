@@ -70,7 +70,7 @@ impl Link {
     fn connect(roots: &[PathBuf], tracing: Option<&Tracing>, copies: TempDir) -> Self {
         let progress = Progress::default();
         let mut inventories = Vec::new();
-        let names = Vec::from_iter((0..roots.len()).map(|index| format!("v{index}")));
+        let names: Vec<_> = (0..roots.len()).map(|index| format!("v{index}")).collect();
         let standby = Standby::open(copies.path(), &names, &progress).unwrap();
         standby.describe(&mut inventories).unwrap();
         let scratch = tempfile::tempdir_in(roots[0].parent().unwrap()).unwrap();
@@ -119,7 +119,7 @@ impl Link {
     pub fn finish(&mut self, after_thaw: impl FnOnce()) -> u64 {
         let progress = Progress::default();
         self.primary.capture(&progress).unwrap();
-        let expected = Vec::from_iter(self.roots.iter().map(|root| walk::walk(root)));
+        let expected: Vec<_> = self.roots.iter().map(|root| walk::walk(root)).collect();
         after_thaw();
         self.primary.send(&mut self.stream, &progress).unwrap();
         let stream = std::mem::take(&mut self.stream);
@@ -130,7 +130,8 @@ impl Link {
         self.scrub_primary().unwrap();
         self.scrub_standby().unwrap();
         assert_eq!(Standby::find_damaged(self.copies.path(), u64::MAX, &progress).unwrap(), None);
-        let (mut rest, mut total) = (&*stream, 0);
+        let mut rest = &*stream;
+        let mut total = 0;
         while !rest.is_empty() {
             let counted = read_records(&mut rest, |record| {
                 if let Record::End { read, .. } = record {
@@ -161,8 +162,10 @@ impl LargeFiles {
         struct Page([u8; PAGE as usize]);
 
         for &(index, ref change, offset, length, seed) in steps {
-            let (path, other) = (&self.paths[index], &self.paths[1 - index]);
-            let (file, aligned) = (edit(path), offset / PAGE * PAGE);
+            let path = &self.paths[index];
+            let other = &self.paths[1 - index];
+            let file = edit(path);
+            let aligned = offset / PAGE * PAGE;
             let result = match *change {
                 Edit::Write => file.write_all_at(&content(seed, length), offset),
                 Edit::WriteDirectly => {
@@ -181,7 +184,8 @@ impl LargeFiles {
                 Edit::Sync => file.sync_data(),
                 Edit::CloneOther => rustix::fs::ioctl_ficlone(&file, edit(other)).map_err(Into::into),
                 Edit::Exchange => {
-                    let (here, exchange) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
+                    let here = rustix::fs::CWD;
+                    let exchange = rustix::fs::RenameFlags::EXCHANGE;
                     rustix::fs::renameat_with(here, path, here, other, exchange).map_err(Into::into)
                 }
             };
@@ -195,7 +199,8 @@ impl LargeFiles {
 pub fn steps(count: std::ops::Range<usize>) -> Vec<Step> {
     use FallocateFlags as Flags;
     let bytes = |most: u64| prop_oneof![1 => 1..most, 2 => (1..most / PAGE).prop_map(|pages| pages * PAGE)];
-    let (keep, hole) = (Flags::KEEP_SIZE, Flags::KEEP_SIZE | Flags::PUNCH_HOLE);
+    let keep = Flags::KEEP_SIZE;
+    let hole = Flags::KEEP_SIZE | Flags::PUNCH_HOLE;
     let flags = vec![Flags::empty(), keep, hole, hole, Flags::ZERO_RANGE, Flags::COLLAPSE_RANGE, Flags::INSERT_RANGE];
     let change = prop_oneof![
         8 => Just(Edit::Write),
@@ -218,7 +223,8 @@ pub fn sample<S: Strategy>(strategy: S) -> S::Value {
 pub fn change_trees_between_all_steps(folders: &Folders, open: fn(&[PathBuf]) -> Link, rounds: usize) {
     let roots = [folders.from.clone(), folders.from.with_file_name("second")];
     fs::create_dir(&roots[1]).unwrap();
-    let (mut link, mut writers) = (open(&roots), roots.each_ref().map(|root| Writer::new(root)));
+    let mut link = open(&roots);
+    let mut writers = roots.each_ref().map(|root| Writer::new(root));
     let mut change = || writers.iter_mut().for_each(|writer| writer.apply_all(&sample(changes(0..8))));
     for _ in 0..rounds {
         link.prepare().unwrap();
@@ -264,9 +270,11 @@ fn two_standbys_and_a_local_copy_follow_any_edits_of_large_files() {
 fn clones_that_were_updated_beside_a_writer_become_equal() {
     let disk = Disk::new("xfs");
     let folders = Folders::on(&disk);
-    let (files, mut link) = (LargeFiles::new(&folders), Link::open(std::slice::from_ref(&folders.from)));
+    let files = LargeFiles::new(&folders);
+    let mut link = Link::open(std::slice::from_ref(&folders.from));
     for _ in 0..40 {
-        let (steps, is_done) = (steps(100..101), AtomicBool::new(false));
+        let steps = steps(100..101);
+        let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let prepared = (0..4).try_for_each(|_| link.prepare());
@@ -285,7 +293,8 @@ fn a_round_reads_only_changed_blocks_and_the_tail_of_a_file_with_many_extents() 
     let disk = Disk::new("xfs");
     let folders = Folders::on(&disk);
     let file = folders.write("file", content(0, 2048 * BLOCK));
-    let (mut link, tail) = (Link::open(std::slice::from_ref(&folders.from)), 8 * BLOCK);
+    let mut link = Link::open(std::slice::from_ref(&folders.from));
+    let tail = 8 * BLOCK;
     assert_eq!([link.round(), link.round()], [2048 * BLOCK, 0]);
     // Older kernels write a large folio back whole.
     let write = |block: u64| {

@@ -96,7 +96,8 @@ impl<'a> Writer<'a> {
             }
             Change::Rename(to) => fs::rename(&path, self.root.join(to))?,
             Change::Exchange(with) => {
-                let (here, exchange) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
+                let here = rustix::fs::CWD;
+                let exchange = rustix::fs::RenameFlags::EXCHANGE;
                 rustix::fs::renameat_with(here, &path, here, self.root.join(with), exchange)?;
             }
             Change::Link(to) => fs::hard_link(&path, self.root.join(to))?,
@@ -120,7 +121,8 @@ pub fn populated() -> Folders {
 
 /// Puts each record into a frame of its own, so that a cut can fall between any two.
 pub fn reframe(mut stream: &[u8]) -> Vec<u8> {
-    let (mut frames, mut pieces) = (crate::wire::FrameReader::new(&mut stream), Vec::new());
+    let mut frames = crate::wire::FrameReader::new(&mut stream);
+    let mut pieces = Vec::new();
     let mut out = crate::wire::FrameWriter::new(&mut pieces);
     while let Ok(mut records) = frames.next() {
         while !records.is_empty() {
@@ -140,7 +142,8 @@ proptest! {
     #[test]
     fn the_copy_equals_the_tree_after_any_changes_and_cuts(rounds in prop::collection::vec((changes(0..12), ending()), 1..7)) {
         let folders = populated();
-        let (mut pair, mut writer) = (folders.open(), Writer::new(&folders.from));
+        let mut pair = folders.open();
+let mut writer = Writer::new(&folders.from);
         for (changes, ending) in rounds {
             writer.apply_all(&changes);
             match ending {
@@ -172,10 +175,12 @@ fn live_passes_succeed_beside_a_writer_and_the_last_pass_makes_the_copy_equal() 
     }
 
     let folders = populated();
-    let (mut pair, mut runner) = (folders.open(), TestRunner::default());
+    let mut pair = folders.open();
+    let mut runner = TestRunner::default();
     for _ in 0..5 {
         let changes = changes(300..301).new_tree(&mut runner).unwrap().current();
-        let (is_stopped, applied) = (AtomicBool::new(false), AtomicUsize::new(0));
+        let is_stopped = AtomicBool::new(false);
+        let applied = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 let mut writer = Writer::new(&folders.from);
@@ -184,7 +189,8 @@ fn live_passes_succeed_beside_a_writer_and_the_last_pass_makes_the_copy_equal() 
                     applied.fetch_add(1, Ordering::Relaxed);
                 }
             });
-            let (_stop, mut passes) = (Stop(&is_stopped), 0);
+            let _stop = Stop(&is_stopped);
+            let mut passes = 0;
             while (passes < 30 || applied.load(Ordering::Relaxed) < 1000) && !writer.is_finished() {
                 pair.pass(Pass::Live).unwrap();
                 passes += 1;

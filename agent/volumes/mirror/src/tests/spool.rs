@@ -8,8 +8,10 @@ use crate::Spool;
 #[test]
 fn a_spool_returns_what_it_was_given_and_leaves_no_file() {
     for length in [0, 100, 33 << 20] {
-        let (dir, given) = (memory_folder(), content(0, length));
-        let (mut spool, mut sent) = (Spool::new(dir.path()), Vec::new());
+        let dir = memory_folder();
+        let given = content(0, length);
+        let mut spool = Spool::new(dir.path());
+        let mut sent = Vec::new();
         given.chunks(300_001).for_each(|chunk| spool.write_all(chunk).unwrap());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
         spool.send(&mut sent).unwrap();

@@ -60,7 +60,9 @@ impl Group {
     }
 
     fn send(&self, session: &mut Session, between: impl FnOnce()) -> Round {
-        let (mut stream, mut spool, progress) = (Vec::new(), Spool::new(&self.folders.from), Progress::default());
+        let mut stream = Vec::new();
+        let mut spool = Spool::new(&self.folders.from);
+        let progress = Progress::default();
         let sources = &mut session.sources;
         let live: u64 = sources.iter_mut().map(|s| s.pass(Pass::Live, &mut stream, &progress).unwrap().read).sum();
         between();
@@ -176,7 +178,8 @@ proptest! {
         let group = Group::in_memory();
         let roots = ["one", "two"].map(|name| group.folders.at(name));
         let mut writers = roots.each_ref().map(|root| Writer::new(root));
-        let (mut session, mut latest) = (group.open(), None);
+        let mut session = group.open();
+let mut latest = None;
         for (note, (batches, ending)) in (0u8..).zip(rounds) {
             writers.iter_mut().zip(&batches).for_each(|(writer, changes)| writer.apply_all(changes));
             let round = group.send(&mut session, || {
@@ -308,7 +311,8 @@ fn a_first_copy_resumes_and_is_no_generation_until_it_is_complete() {
 #[test]
 fn a_generation_with_other_names_stays_until_the_next_is_complete() {
     let mut group = Group::in_memory();
-    let (old, before) = (group.round(&mut group.open(), b"old").trees, group.names.clone());
+    let old = group.round(&mut group.open(), b"old").trees;
+    let before = group.names.clone();
     let after = vec!["three".to_owned(), "one".to_owned()];
     group.folders.write("three/file", "new");
     group.folders.write("one/b", "changed");
@@ -342,7 +346,8 @@ fn a_generation_that_was_promoted_does_not_come_back_empty() {
 #[test]
 fn a_damaged_generation_a_bad_name_and_a_second_user_are_refused() {
     let group = Group::in_memory();
-    let (mut session, dir) = (group.open(), &group.folders.to);
+    let mut session = group.open();
+    let dir = &group.folders.to;
     for names in [&["..".into()][..], &["a/b".into()], &[String::new()], &["a".into(), "a".into()]] {
         assert!(matches!(Standby::open(dir, names, &Progress::default()), Err(Error::Unsupported { .. })));
     }

@@ -38,7 +38,8 @@ fn a_round_has_the_trees_as_they_were_captured() {
 #[ignore = "needs root"]
 fn rounds_follow_any_edits_of_large_files_also_when_records_are_lost() {
     on_each_file_system(|folders| {
-        let (files, mut link) = (LargeFiles::new(folders), Link::traced(slice::from_ref(&folders.from)));
+        let files = LargeFiles::new(folders);
+        let mut link = Link::traced(slice::from_ref(&folders.from));
         for round in 0..150 {
             link.prepare().unwrap();
             files.apply(&steps(0..5));
@@ -57,9 +58,11 @@ fn rounds_follow_any_edits_of_large_files_also_when_records_are_lost() {
 #[ignore = "needs root"]
 fn files_that_were_read_beside_a_writer_become_equal() {
     on_each_file_system(|folders| {
-        let (files, mut link) = (LargeFiles::new(folders), Link::traced(slice::from_ref(&folders.from)));
+        let files = LargeFiles::new(folders);
+        let mut link = Link::traced(slice::from_ref(&folders.from));
         for round in 0..60 {
-            let (steps, lose_records) = (steps(100..101), saboteur(&link));
+            let steps = steps(100..101);
+            let lose_records = saboteur(&link);
             prepare_beside(&mut link, steps.chunks(1).cycle().take(1000).enumerate(), |(number, one)| {
                 if round % 2 == 1 && number < round / 2 {
                     lose_records();
@@ -123,7 +126,8 @@ fn files_that_exchange_their_names_during_a_scan_become_equal() {
     let folders = Folders::on(&disk);
     let [first, last] = ["a", "z"].map(|name| folders.write(name, content(0, 64 * BLOCK)));
     (0..300).for_each(|number| drop(folders.write(format!("m{number}"), "")));
-    let (files, mut link) = ([edit(&first), edit(&last)], Link::traced(slice::from_ref(&folders.from)));
+    let files = [edit(&first), edit(&last)];
+    let mut link = Link::traced(slice::from_ref(&folders.from));
     for round in 0..40 {
         files.iter().for_each(|file| file.write_all_at(&[round + 1], (u64::from(round) | 1) * BLOCK).unwrap());
         prepare_beside(&mut link, std::iter::repeat(()), |()| {
@@ -138,7 +142,8 @@ fn files_that_exchange_their_names_during_a_scan_become_equal() {
 #[ignore = "needs root"]
 fn a_tree_that_was_scanned_beside_a_writer_becomes_equal() {
     on_each_file_system(|folders| {
-        let (mut writer, mut link) = (Writer::new(&folders.from), Link::traced(slice::from_ref(&folders.from)));
+        let mut writer = Writer::new(&folders.from);
+        let mut link = Link::traced(slice::from_ref(&folders.from));
         for _ in 0..60 {
             let changes = sample(changes(60..61));
             prepare_beside(&mut link, changes.chunks(1).cycle().take(1000), |one| writer.apply_all(one));

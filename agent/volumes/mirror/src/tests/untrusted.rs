@@ -13,7 +13,8 @@ use crate::wire::{FrameWriter, Record};
 
 /// A live pass of `records`.
 pub fn stream(records: &[Record<'_>]) -> Vec<u8> {
-    let (begin, end) = (Record::Begin { kind: Pass::Live, files: 0, size: 0 }, Record::End { read: 0, digest: None });
+    let begin = Record::Begin { kind: Pass::Live, files: 0, size: 0 };
+    let end = Record::End { read: 0, digest: None };
     let mut stream = Vec::new();
     let mut out = FrameWriter::new(&mut stream);
     [&begin].into_iter().chain(records).chain([&end]).for_each(|record| out.push(record).unwrap());
@@ -22,7 +23,8 @@ pub fn stream(records: &[Record<'_>]) -> Vec<u8> {
 }
 
 pub fn close(mode: u32) -> Record<'static> {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     Record::Close { attributes: Attributes { uid, gid, mode, ..Attributes::default() } }
 }
 

@@ -42,7 +42,8 @@ pub fn walk(root: &Path) -> BTreeMap<PathBuf, Found> {
 
 /// Sorted, and beginning with the empty name of the root.
 pub fn names(root: &Path) -> Vec<PathBuf> {
-    let (mut names, mut pending) = (vec![PathBuf::new()], vec![PathBuf::new()]);
+    let mut names = vec![PathBuf::new()];
+    let mut pending = vec![PathBuf::new()];
     while let Some(folder) = pending.pop() {
         for entry in fs::read_dir(root.join(&folder)).unwrap().map(Result::unwrap) {
             names.push(folder.join(entry.file_name()));
@@ -56,7 +57,8 @@ pub fn names(root: &Path) -> Vec<PathBuf> {
 }
 
 pub fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let (mut list, mut value) = ([0; 1024], [0; 4096]);
+    let mut list = [0; 1024];
+    let mut value = [0; 4096];
     let length = rustix::fs::llistxattr(path, &mut list).unwrap();
     let is_data = |name: &&[u8]| !name.is_empty() && *name != b"security.selinux";
     let read = |name: &[u8]| {

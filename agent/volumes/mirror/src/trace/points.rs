@@ -144,7 +144,8 @@ fn field(format: &str, name: &str) -> Option<Field> {
             return None;
         }
         let mut number = |key| parts.next()?.strip_prefix(key)?.parse::<u16>().ok().map(usize::from);
-        let (offset, size) = (number("offset:")?, number("size:")?);
+        let offset = number("offset:")?;
+        let size = number("size:")?;
         Some(offset..offset + size)
     })
 }

@@ -89,14 +89,17 @@ impl Ring {
 
     /// Replaces the content of `records` by the whole records that have arrived.
     pub fn take(&mut self, records: &mut Vec<u8>) {
-        let (base, size) = (self.mapping.address.as_ptr(), self.size);
+        let base = self.mapping.address.as_ptr();
+        let size = self.size;
         let control = base.cast::<perf::perf_event_mmap_page>();
         // SAFETY: both fields are aligned and within the first page, and the kernel accesses them atomically.
         let (head, tail) = unsafe {
             (AtomicU64::from_ptr(&raw mut (*control).data_head), AtomicU64::from_ptr(&raw mut (*control).data_tail))
         };
-        let (from, to) = (tail.load(Ordering::Relaxed), head.load(Ordering::Acquire));
-        let (start, length) = (from as usize % size, (to.wrapping_sub(from) as usize).min(size));
+        let from = tail.load(Ordering::Relaxed);
+        let to = head.load(Ordering::Acquire);
+        let start = from as usize % size;
+        let length = (to.wrapping_sub(from) as usize).min(size);
         let before_end = length.min(size - start);
         records.clear();
         for (offset, length) in [(start, before_end), (0, length - before_end)] {

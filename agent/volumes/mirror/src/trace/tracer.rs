@@ -41,13 +41,15 @@ struct Reader {
 
 impl Tracer {
     pub fn start(points: &[Point]) -> Result<Arc<Self>, Untraced> {
-        let (tracefs, mut layouts, mut filters) =
-            (mount_tracefs().map_err(Untraced::Forbidden)?, Vec::new(), Vec::new());
+        let tracefs = mount_tracefs().map_err(Untraced::Forbidden)?;
+        let mut layouts = Vec::new();
+        let mut filters = Vec::new();
         for point in points {
             match read_format(&tracefs, point.path).ok().map(|format| point.layout(&format)) {
                 Some(Some(layout)) => {
-                    filters
-                        .extend((!filters.iter().any(|(id, _)| *id == layout.id)).then_some((layout.id, point.filter)));
+                    if !filters.iter().any(|(id, _)| *id == layout.id) {
+                        filters.push((layout.id, point.filter));
+                    }
                     layouts.push(layout);
                 }
                 None if point.is_optional => {}
@@ -103,7 +105,7 @@ impl Tracer {
 
     /// Returns whether to continue.
     fn drain_when_full(&self) -> bool {
-        let mut fds = Vec::from_iter(self.events.iter().map(|events| PollFd::new(&events[0], PollFlags::IN)));
+        let mut fds: Vec<_> = self.events.iter().map(|events| PollFd::new(&events[0], PollFlags::IN)).collect();
         _ = poll(&mut fds, Some(&IDLE));
         drop(self.drain());
         fds.iter().all(|fd| !fd.revents().intersects(PollFlags::HUP | PollFlags::ERR))
@@ -113,8 +115,8 @@ impl Tracer {
         let mut reader = self.reader.lock();
         let Reader { rings, buffer, logs, .. } = &mut *reader;
         logs.retain(|log| log.strong_count() > 0);
-        let logs = Vec::from_iter(logs.iter().filter_map(Weak::upgrade));
-        let mut logs = Vec::from_iter(logs.iter().map(|log| log.lock()));
+        let logs: Vec<_> = logs.iter().filter_map(Weak::upgrade).collect();
+        let mut logs: Vec<_> = logs.iter().map(|log| log.lock()).collect();
         for ring in rings {
             ring.take(buffer);
             if points::read(buffer, &self.layouts, |record| logs.iter_mut().for_each(|log| log.add(&record))).is_none()

@@ -206,7 +206,9 @@ impl Encode for Attributes {
 
 impl Decode<'_> for Attributes {
     fn decode(input: &mut Input<'_>) -> Result<Self, Error> {
-        let (uid, gid, mode) = (input.read()?, input.read()?, input.read()?);
+        let uid = input.read()?;
+        let gid = input.read()?;
+        let mode = input.read()?;
         let modified = (input.read()?, input.read()?);
         // To the kernel, the highest id and some values of the nanoseconds mean "leave it as it is".
         if uid == u32::MAX || gid == u32::MAX || mode > 0o7777 || modified.1 >= 1_000_000_000 {
@@ -214,7 +216,8 @@ impl Decode<'_> for Attributes {
         }
         let mut xattrs = BTreeMap::new();
         for _ in 0..input.read::<u32>()? {
-            let (name, value): (&[u8], &[u8]) = (input.read()?, input.read()?);
+            let name: &[u8] = input.read()?;
+            let value: &[u8] = input.read()?;
             if is_local_xattr(name) {
                 return Err(Error::Invalid("an extended attribute is one that only this node may set"));
             }

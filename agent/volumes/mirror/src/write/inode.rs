@@ -49,7 +49,8 @@ impl OpenInode {
 
     pub fn change(root: &Root, path: &[u8], size: u64) -> Result<Self, Error> {
         let (handle, status) = root.open_inode(path, OFlags::WRONLY).context("open", root, path)?;
-        let (current_size, is_symlink) = (status.stamp().size, status.file_type() == FileType::Symlink);
+        let current_size = status.stamp().size;
+        let is_symlink = status.file_type() == FileType::Symlink;
         Ok(Self {
             path: path.to_vec(),
             handle,
@@ -62,7 +63,8 @@ impl OpenInode {
     }
 
     pub fn write(&mut self, root: &Root, block: u64, content: &[u8]) -> Result<(), Error> {
-        let (offset, length) = (block.saturating_mul(BLOCK_BYTES), content.len() as u64);
+        let offset = block.saturating_mul(BLOCK_BYTES);
+        let length = content.len() as u64;
         if offset.saturating_add(length) > self.first_size && !super::has_room(root, length) {
             let full =
                 std::io::Error::new(std::io::ErrorKind::StorageFull, "the rest of the disk is kept for services");
@@ -80,7 +82,8 @@ impl OpenInode {
 
     pub fn punch(&mut self, root: &Root, block: u64, count: u64) -> Result<(), Error> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let (offset, length) = (block.saturating_mul(BLOCK_BYTES), count.saturating_mul(BLOCK_BYTES));
+        let offset = block.saturating_mul(BLOCK_BYTES);
+        let length = count.saturating_mul(BLOCK_BYTES);
         fs::fallocate(self.handle.file(), flags, offset, length).context("punch a hole into", root, &self.path)
     }
 
@@ -130,7 +133,9 @@ impl OpenInode {
         let stored = self.handle.attributes(&status).context("read the attributes of", root, path)?;
         // A live pass can read a mode and an ACL that contradict each other. The next pass then sends both again.
         let may_differ = kind == Pass::Live && attributes.has_access_acl();
-        if let Some(what) = stored.difference(attributes).filter(|_| !may_differ) {
+        if let Some(what) = stored.difference(attributes)
+            && !may_differ
+        {
             return Err(Error::NotStored { path: root.shown(path), what });
         }
         let shape = status.shape(self.handle.file(), b"").context("read", root, path)?;

@@ -62,7 +62,8 @@ impl Reclones {
     /// Updates and closes the files that wait, and returns them.
     pub fn run(&mut self, root: &Root, kind: Pass, progress: &Progress) -> Result<Vec<Reclone>, Error> {
         let mut files = std::mem::take(&mut self.waiting);
-        let (threads, queue) = (files.len().min(THREADS), Mutex::new(files.iter_mut()));
+        let threads = files.len().min(THREADS);
+        let queue = Mutex::new(files.iter_mut());
         let next = || queue.lock().next();
         let work = || std::iter::from_fn(next).try_for_each(|file| file.update(root, kind, progress));
         thread::scope(|scope| {
@@ -79,8 +80,11 @@ impl Reclones {
 impl Reclone {
     fn update(&mut self, root: &Root, kind: Pass, progress: &Progress) -> Result<(), Error> {
         progress.check()?;
-        let (inode, source, mut request) = (&mut self.inode, self.source.file(), sys::Fiemap::new());
-        let (path, (old_size, size)) = (inode.path().to_vec(), inode.sizes());
+        let inode = &mut self.inode;
+        let source = self.source.file();
+        let mut request = sys::Fiemap::new();
+        let path = inode.path().to_vec();
+        let (old_size, size) = inode.sizes();
         let mut list = |file: &File, range, found: &mut Vec<Extent>| {
             extents::read(file, range, &mut request, found).context("list the extents for", root, &path)
         };
@@ -90,7 +94,8 @@ impl Reclone {
         let kept = tail.min(old_size.saturating_sub(1) / ALIGNMENT * ALIGNMENT);
         inode.resize(root, kept)?;
         inode.resize(root, size)?;
-        let (mut old, mut wanted) = (Vec::new(), Vec::new());
+        let mut old = Vec::new();
+        let mut wanted = Vec::new();
         match self.extents.take() {
             Some(known) => extents::keep(&mut &*known, 0..kept, &mut old),
             None => {
@@ -110,7 +115,9 @@ impl Reclone {
         }
         if kind == Pass::Live {
             // The source may have changed since it was listed, so only the copy can tell what it has received.
-            let (mut old, mut present, mut position) = (&*old, Vec::with_capacity(wanted.len()), 0);
+            let mut old = &*old;
+            let mut present = Vec::with_capacity(wanted.len());
+            let mut position = 0;
             for range in &self.changed {
                 extents::keep(&mut old, position..range.start, &mut present);
                 list(inode.handle().file(), range.clone(), &mut present)?;

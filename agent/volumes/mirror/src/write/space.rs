@@ -18,7 +18,8 @@ pub fn has_room(disk: impl AsFd, bytes: u64) -> bool {
 
 /// Whether a tree of `size` bytes fits in place of the one that `table` describes.
 pub fn check_space(root: &Root, table: &Table, size: u64) -> Result<(), Error> {
-    let (free, held) = (free_for_copies(root).context("read the free space of", root, b"")?, table.allocated());
+    let free = free_for_copies(root).context("read the free space of", root, b"")?;
+    let held = table.allocated();
     if size > free.saturating_add(held) {
         return Err(Error::NoSpace { path: root.shown(b""), size, free, held });
     }

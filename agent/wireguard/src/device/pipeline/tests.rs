@@ -57,7 +57,8 @@ fn uneven(number: usize) {
 #[test]
 fn jobs_are_finished_in_order_for_any_number_of_workers() {
     for workers in 0..4 {
-        let (pipeline, record) = (Pipeline::new(2 * workers + 1), record(&uneven));
+        let pipeline = Pipeline::new(2 * workers + 1);
+        let record = record(&uneven);
         thread::scope(|scope| {
             for _ in 0..workers {
                 scope.spawn(|| pipeline.run_worker(&record));
@@ -82,14 +83,16 @@ fn jobs_are_finished_in_order_for_any_number_of_workers() {
 
 #[test]
 fn finished_jobs_wait_for_earlier_ones_and_fill_the_pipeline() {
-    let (started, may_end) = (Barrier::new(2), Barrier::new(2));
+    let started = Barrier::new(2);
+    let may_end = Barrier::new(2);
     let slow = |number| {
         if number == 0 {
             started.wait();
             may_end.wait();
         }
     };
-    let (pipeline, record) = (Pipeline::new(3), record(&slow));
+    let pipeline = Pipeline::new(3);
+    let record = record(&slow);
     record.in_progress.store(3, Ordering::Relaxed);
     pipeline.push(0);
     thread::scope(|scope| {
@@ -114,7 +117,8 @@ fn finished_jobs_wait_for_earlier_ones_and_fill_the_pipeline() {
 fn a_panic_loses_only_the_job_in_progress() {
     let bad = |number| assert!(number % 10 != 3, "a test's panic");
     for workers in [0, 2] {
-        let (pipeline, record) = (Pipeline::new(2 * workers + 1), record(&bad));
+        let pipeline = Pipeline::new(2 * workers + 1);
+        let record = record(&bad);
         // The guard of each thread restarts its loop in the same way.
         let again = |mut run: Box<dyn FnMut() + '_>| while catch_unwind(AssertUnwindSafe(&mut run)).is_err() {};
         thread::scope(|scope| {
@@ -138,7 +142,8 @@ fn a_panic_loses_only_the_job_in_progress() {
 
 #[test]
 fn workers_stop_when_the_pipeline_is_closed_and_no_job_is_lost() {
-    let (pipeline, record) = (Pipeline::new(8), record(&uneven));
+    let pipeline = Pipeline::new(8);
+    let record = record(&uneven);
     thread::scope(|scope| {
         let workers: Vec<_> = (0..3).map(|_| scope.spawn(|| pipeline.run_worker(&record))).collect();
         fill(&pipeline, &record, 0..1000);

@@ -15,8 +15,8 @@ fn established() -> Connection {
 fn replayed_messages_are_refused() {
     let mut connection = established();
     connection.pass(Duration::from_secs(1));
-    let (got, sessions) =
-        (connection.sides[1].got.len(), connection.sides[1].core.current.as_ref().unwrap().local_index);
+    let got = connection.sides[1].got.len();
+    let sessions = connection.sides[1].core.current.as_ref().unwrap().local_index;
     let seen = connection.seen.clone();
     for (from, message) in &seen {
         for to in [0, 1] {

@@ -24,7 +24,8 @@ fn the_first_packets_wait_for_the_handshake_and_arrive_in_order() {
 
 #[test]
 fn different_preshared_keys_prevent_a_session() {
-    let (one, other) = (PresharedKey::from_bytes([5; 32]), PresharedKey::from_bytes([6; 32]));
+    let one = PresharedKey::from_bytes([5; 32]);
+    let other = PresharedKey::from_bytes([6; 32]);
     let mut connection = Connection::with(Some(&one), Some(&one));
     connection.send(0, &[1; 16]);
     assert_eq!(connection.sides[1].got.len(), 1);

@@ -24,14 +24,14 @@ type Line = (String, BTreeMap<u64, u64>);
 
 pub fn section(past: &Past) -> Html {
     let window = &past.window;
-    let all = past.load.as_ref().map(|load| Vec::from_iter(&load.services)).unwrap_or_default();
+    let all = past.load.as_ref().map(|load| load.services.iter().collect::<Vec<_>>()).unwrap_or_default();
     let mut services = all.clone();
     services.sort_by_cached_key(|(_, series)| Reverse(series.values().map(|load| load.memory).max()));
     services.truncate(LINES);
     services.sort_by_key(|(name, _)| *name);
     let lines = |value: fn(&StepLoad) -> u64| {
         let values = services.iter().map(|(_, series)| series.iter().map(|(at, load)| (*at, value(load))).collect());
-        Vec::from_iter((0..).map(|index| format!("s{index}")).zip(values))
+        (0..).map(|index| format!("s{index}")).zip(values).collect::<Vec<_>>()
     };
     html! {
         section #timeline aria-label="Timeline" {
@@ -53,7 +53,8 @@ pub fn section(past: &Past) -> Html {
 
 /// Of all routes of the stack together; nothing for a stack without requests.
 fn requests(past: &Past) -> Html {
-    let (window, mut sums) = (&past.window, RequestSeries::new());
+    let window = &past.window;
+    let mut sums = RequestSeries::new();
     for (at, counts) in past.load.iter().flat_map(|load| load.requests.values()).flatten() {
         sums.entry(*at).or_default().add(counts);
     }
@@ -103,7 +104,8 @@ fn failure_marks(past: &Past) -> Html {
     let mut places: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for failure in past.failures.iter().flat_map(|found| &found.failures) {
         let (number, last) = places.entry(past.window.place(failure.at.0) / 5 * 5).or_default();
-        (*number, *last) = (number.saturating_add(failure.repeats).saturating_add(1), failure.at.0);
+        *number = number.saturating_add(failure.repeats).saturating_add(1);
+        *last = failure.at.0;
     }
     html! {
         svg.marks { @for (place, (number, last)) in places {
@@ -139,7 +141,8 @@ fn height(value: u64, most: u64) -> u128 {
 
 /// A level stroke for each step. It has a gap where no task ran.
 fn path(window: &Window, series: &BTreeMap<u64, u64>, most: u64) -> String {
-    let (step, mut reached) = (window.step_seconds(), None);
+    let step = window.step_seconds();
+    let mut reached = None;
     let place = |seconds: u64| window.place(seconds.saturating_mul(1000));
     let stroke = |(start, value): (&u64, &u64)| {
         let end = start.saturating_add(step);

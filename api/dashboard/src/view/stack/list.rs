@@ -13,7 +13,7 @@ const ADDRESSES: usize = 4;
 
 pub fn section(cx: &Context<'_>) -> Html {
     let all = cx.overview().services.chunk_by(|a, b| a.stack() == b.stack());
-    let mut stacks = Vec::from_iter(all.filter(|services| !services[0].stack().is_empty()));
+    let mut stacks: Vec<_> = all.filter(|services| !services[0].stack().is_empty()).into_iter().collect();
     let worst = |services: &[ServiceOverview]| services.iter().map(|one| cx.condition(one)).min().unwrap_or_default();
     let is_preview = |services: &[ServiceOverview]| cx.overview().previews.contains(services[0].stack());
     stacks.sort_by_cached_key(|services| (is_preview(services), worst(services).min(Condition::Running)));
@@ -28,7 +28,7 @@ pub fn section(cx: &Context<'_>) -> Html {
                         small { (count(services.len(), "service")) }
                     }
                     td data-label="Release" { (release(cx, stack)) }
-                    td { (addresses(cx, &Vec::from_iter(*services))) }
+                    td { (addresses(cx, &(*services).into_iter().collect::<Vec<_>>())) }
                 } } }
             } }
             @if stacks.len() > STACKS { p { a href="/services" { "All " (stacks.len()) " stacks" } } }
@@ -57,14 +57,15 @@ pub fn addresses(cx: &Context<'_>, services: &[&ServiceOverview]) -> Html {
     });
     let node = cx.overview().nodes.iter().filter(|node| node.is_ready()).find_map(|node| node.node.address);
     let ports = services.iter().flat_map(|one| &one.service.endpoint.ports).filter_map(|port| {
-        let (number, on_all) = (port.published?, if port.mode == PublishMode::Ingress { node } else { None });
+        let number = port.published?;
+        let on_all = if port.mode == PublishMode::Ingress { node } else { None };
         let text = port
             .address
             .or(on_all)
             .map_or_else(|| format!("port {number}"), |address| std::net::SocketAddr::new(address, number).to_string());
         Some(html! { code { (text) @if port.protocol == Protocol::Udp { "/udp" } } })
     });
-    let all = Vec::from_iter(routes.chain(ports));
+    let all: Vec<_> = routes.chain(ports).collect();
     html! {
         @for (position, one) in all.iter().take(ADDRESSES).enumerate() { @if position > 0 { ", " } (one) }
         @if all.len() > ADDRESSES { " and " (all.len() - ADDRESSES) " more" }

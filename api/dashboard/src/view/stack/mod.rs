@@ -54,7 +54,7 @@ pub struct Logs {
 
 pub fn page(cx: &Context<'_>, past: &Past) -> Html {
     let window = &past.window;
-    let services = Vec::from_iter(cx.overview().services_of(&past.stack));
+    let services: Vec<_> = cx.overview().services_of(&past.stack).into_iter().collect();
     let is_own = |finding: &&Finding| match &finding.subject {
         Subject::Service(name) => services.iter().any(|service| service.name() == name),
         Subject::Cluster | Subject::Node(_) => finding.concerns(&Object::Stack(past.stack.clone())),
@@ -113,7 +113,7 @@ fn missing(past: &Past) -> Html {
     let of_failures = past.failures.iter().flat_map(|found| &found.missing);
     let all = of_failures.chain(past.load.iter().flat_map(|found| &found.missing));
     let all = all.chain(past.logs.iter().flat_map(|found| &found.missing));
-    let nodes = BTreeMap::from_iter(all.map(|node| (&node.node, &node.detail)));
+    let nodes: BTreeMap<_, _> = all.map(|node| (&node.node, &node.detail)).into_iter().collect();
     html! {
         @for (node, detail) in nodes.iter().take(5) { p.error { "The part of node " (node) " is missing: " (detail) } }
         @if nodes.len() > 5 { p.error { "So are those of " (count(nodes.len() - 5, "more node")) "." } }
@@ -125,11 +125,12 @@ fn failures(past: &Past) -> Html {
     let mut kinds = BTreeMap::<_, (&Failure, Timestamp, u64)>::new();
     for failure in past.failures.iter().flat_map(|found| &found.failures) {
         let more = |(_, last, more): &mut (_, Timestamp, u64)| {
-            (*last, *more) = (failure.at, more.saturating_add(failure.repeats).saturating_add(1));
+            *last = failure.at;
+            *more = more.saturating_add(failure.repeats).saturating_add(1);
         };
         kinds.entry(failure.kind()).and_modify(more).or_insert((failure, failure.at, failure.repeats));
     }
-    let mut kinds = Vec::from_iter(kinds.into_values());
+    let mut kinds: Vec<_> = kinds.into_values().collect();
     kinds.sort_by_key(|(_, last, _)| std::cmp::Reverse(*last));
     html! {
         section #failures {
@@ -152,15 +153,19 @@ fn failures(past: &Past) -> Html {
 
 /// The last lines before the chosen time, with the releases and failures among them.
 fn logs(past: &Past) -> Html {
-    let (window, lines) = (&past.window, past.logs.as_ref().map_or(&[][..], |logs| &logs.lines));
+    let window = &past.window;
+    let lines = past.logs.as_ref().map_or(&[][..], |logs| &logs.lines);
     let first = lines.first().filter(|_| lines.len() >= LINES).map(|(_, line)| line.at / 1_000_000);
     let is_shown = |at: u64| (first.unwrap_or(window.since)..=window.logs_end()).contains(&at);
-    let mut rows = Vec::from_iter(lines.iter().map(|(origin, line)| {
-        let task = task_name(&past.stack, origin);
-        let text =
-            html! { b title={ "on " (origin.node) } { (task) } span.bad[line.is_stderr] { (plain(&line.text)) } };
-        (line.at / 1_000_000, text)
-    }));
+    let mut rows: Vec<_> = lines
+        .iter()
+        .map(|(origin, line)| {
+            let task = task_name(&past.stack, origin);
+            let text =
+                html! { b title={ "on " (origin.node) } { (task) } span.bad[line.is_stderr] { (plain(&line.text)) } };
+            (line.at / 1_000_000, text)
+        })
+        .collect();
     let released = past.revisions.iter().flatten().map(|one| (releases::time(one).0, releases::title(one)));
     let failed = past.failures.iter().flat_map(|found| found.failures.iter().rev());
     let failed =
@@ -191,7 +196,8 @@ fn logs(past: &Past) -> Html {
 fn logs_command(Past { stack, window, .. }: &Past) -> String {
     let time = |at: u64| jiff::Timestamp::from_millisecond(i64::try_from(at).unwrap_or(0)).unwrap_or_default();
     let grep = window.pattern().map(|pattern| format!(" --grep {}", quote(&pattern))).unwrap_or_default();
-    let (since, until) = (time(window.since), time(window.logs_end()));
+    let since = time(window.since);
+    let until = time(window.logs_end());
     format!("skep stack logs {} --since {since:.0} --until {until}{grep}", quote(stack))
 }
 

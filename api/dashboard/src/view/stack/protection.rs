@@ -15,7 +15,8 @@ use crate::view::{Context, clock, command, when};
 const BACKUPS: usize = 200;
 
 pub fn section(cx: &Context<'_>, stack: &str) -> Html {
-    let (overview, now) = (cx.overview(), cx.overview().now);
+    let overview = cx.overview();
+    let now = cx.overview().now;
     let exposure = overview.exposures.iter().find(|exposure| exposure.stack == stack);
     let exposure =
         exposure.filter(|one| (!one.data.is_empty() || one.points.job.is_some()) && !overview.previews.contains(stack));
@@ -71,7 +72,7 @@ fn buttons(exposure: &Exposure) -> Html {
 /// `list` has the recovery points of all stacks, oldest first.
 pub fn backups(stack: &str, list: &Result<BackupList, String>) -> Html {
     let all = list.iter().flat_map(|list| list.backups.iter().rev()).filter_map(|one| Some((one, Summary::of(one)?)));
-    let own = Vec::from_iter(all.filter(|(_, summary)| summary.stack == stack).take(BACKUPS));
+    let own: Vec<_> = all.filter(|(_, summary)| summary.stack == stack).take(BACKUPS).into_iter().collect();
     html! {
         h1 { "Restore " (stack) }
         @match list {

@@ -44,7 +44,8 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Html {
 }
 
 fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Html {
-    let (revision, is_last) = (&all[index], index + 1 == all.len());
+    let revision = &all[index];
+    let is_last = index + 1 == all.len();
     let is_current = is_last && !revision.is_partly_replaced;
     let look = if revision.failed {
         "bad"
@@ -88,9 +89,10 @@ fn rollback_command(stack: &str, number: u64) -> String {
 }
 
 fn changes(cx: &Context<'_>, stack: &str, before: &Revision, now: &Revision) -> Html {
-    let (before, now) = (before.pinned().services, now.pinned().services);
+    let before = before.pinned().services;
+    let now = now.pinned().services;
     let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
-    let changed = Vec::from_iter(names.into_iter().filter(|name| before.get(*name) != now.get(*name)));
+    let changed: Vec<_> = names.into_iter().filter(|name| before.get(*name) != now.get(*name)).collect();
     html! {
         @if changed.is_empty() { p.quiet { "No service has changed." } }
         @for name in changed.iter().take(SERVICES) {

@@ -77,7 +77,8 @@ fn dual() -> Network {
     ));
     let subnets = ["10.9.0.0/24", "fd01::/64"].map(|s| s.parse::<IpNet>().unwrap());
     let subnet = |s: IpNet| Subnet { subnet: s, range: None, gateway: addressing::first_host(s).unwrap() };
-    let (id, meta) = (NetworkId(7), Meta::default());
+    let id = NetworkId(7);
+    let meta = Meta::default();
     Network { id, meta, spec, vni: Some(4097), subnets: subnets.map(subnet).to_vec(), pending_delete: false }
 }
 

@@ -68,7 +68,8 @@ async fn list(
     filters.only(&["before", "dangling", "label", "label!", "reference", "since", "until"])?;
     let dangling = filters.flag("dangling")?;
     // All bounds hold, however many there are.
-    let (mut before, mut since) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut since = Vec::new();
     for (bounds, key) in [(&mut before, "before"), (&mut since, "since")] {
         for reference in filters.get(key) {
             bounds.push(created_nanos(&app.engine().image(&reference).await?));
@@ -78,7 +79,9 @@ async fn list(
         let until = parse_past_time(&text, (app.local.clock)()).map_err(ApiError::bad_request)?;
         before.push(i128::from(until.0) * 1_000_000);
     }
-    let (before, since, unwanted) = (before.into_iter().min(), since.into_iter().max(), filters.get("label!"));
+    let before = before.into_iter().min();
+    let since = since.into_iter().max();
+    let unwanted = filters.get("label!");
     // A malformed pattern matches nothing.
     let patterns: Vec<_> = filters.get("reference").iter().map(|pattern| Glob::new(pattern)).collect();
     let is_wanted = |name: &String| patterns.iter().flatten().any(|pattern| matches_reference(pattern, name));
@@ -262,9 +265,12 @@ async fn create(
         return Ok(stream::ndjson(progress.map(show_progress).boxed()));
     }
     // `docker pull -a`. For a plain pull without a tag, the client adds `latest` itself.
-    let (engine, tags) = (app.engine().clone(), app.engine().tags(&reference, auth.clone()).await?);
+    let engine = app.engine().clone();
+    let tags = app.engine().tags(&reference, auth.clone()).await?;
     let pulls = futures_util::stream::iter(tags).then(move |tag| {
-        let (engine, platform, auth) = (engine.clone(), platform.clone(), auth.clone());
+        let engine = engine.clone();
+        let platform = platform.clone();
+        let auth = auth.clone();
         let reference = full_reference(&reference, &tag, false);
         async move {
             let begun = engine.pull(&reference, platform, auth).await;
@@ -348,9 +354,11 @@ async fn prune(
     let prune_filter = filters.prune_filter((app.local.clock)())?;
     let dangling_only = filters.flag("dangling")?.unwrap_or(true);
     let containers = app.engine().containers(true).await?;
-    let (before, mut deleted) = (Layers::read(&**app.engine()).await?, Vec::new());
+    let before = Layers::read(&**app.engine()).await?;
+    let mut deleted = Vec::new();
     // Listed first: an image that arrives after the managers were asked may be needed.
-    let (images, needed) = (app.engine().images().await?, app.engine().needed_images().await);
+    let images = app.engine().images().await?;
+    let needed = app.engine().needed_images().await;
     for image in images.into_iter().filter(|image| !needed.contains(&image.id)) {
         let is_candidate = !dangling_only || image.tags.is_empty();
         let wanted = is_candidate && prune_filter.matches(&image.config.labels, created_at(&image));
@@ -362,7 +370,7 @@ async fn prune(
         }
         // Of an image that a container has, the name that it uses stays, or else the last name, as with Docker.
         let users = containers.iter().filter(|c| c.image_id == image.id);
-        let used = Vec::from_iter(users.map(|c| with_default_tag(familiar(&c.config.spec.image))));
+        let used: Vec<_> = users.map(|c| with_default_tag(familiar(&c.config.spec.image))).into_iter().collect();
         let mut names = [&image.tags[..], &image.digests].concat();
         if names.is_empty() {
             names.push(image.id.clone());

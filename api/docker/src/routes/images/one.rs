@@ -73,7 +73,8 @@ fn omit_empty(object: &mut serde_json::Value, keys: &[&str]) {
 ///
 /// Query: `platform`.
 async fn show_history(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
-    let (image, document) = (app.engine().image(name).await?, app.engine().image_document(name).await?);
+    let image = app.engine().image(name).await?;
+    let document = app.engine().image_document(name).await?;
     check_platform(&image, name, &query.platform)?;
     Ok(axum::Json(history::read(&document).show(&image, &document.layer_sizes)).into_response())
 }

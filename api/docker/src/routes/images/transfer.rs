@@ -185,7 +185,8 @@ async fn search(
 
 fn search_filter(filters: &Filters) -> Result<impl Fn(&FoundRepository) -> bool + use<>, ApiError> {
     filters.only(&["is-automated", "is-official", "stars"])?;
-    let (automated, official) = (filters.flag("is-automated")?, filters.flag("is-official")?);
+    let automated = filters.flag("is-automated")?;
+    let official = filters.flag("is-official")?;
     let mut stars = 0;
     for text in filters.get("stars") {
         let least: u64 = text.parse().map_err(|_| ApiError::bad_request(format!("invalid filter 'stars=[{text}]'")))?;
@@ -226,7 +227,8 @@ fn import_download(app: App, mut query: CreateQuery, archive: RemoteArchive) -> 
         query.message = format!("Imported from {url}");
     }
     let (lines, shown) = mpsc::channel(QUEUE);
-    let (progress, mut read) = (lines.clone(), 0);
+    let progress = lines.clone();
+    let mut read = 0;
     let content = content.inspect(move |chunk| {
         read += chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
         let bytes = Some((read, size.unwrap_or(read)));

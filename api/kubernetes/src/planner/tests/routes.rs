@@ -62,7 +62,8 @@ proptest! {
         prop_assert_eq!(routes_of_admin(&cluster).len(), 2);
         for (position, change) in changes {
             let mut object = objects[position].clone();
-            let (kind, name) = (objects[position]["kind"].as_str().unwrap(), objects[position]["metadata"]["name"].as_str().unwrap());
+            let kind = objects[position]["kind"].as_str().unwrap();
+let name = objects[position]["metadata"]["name"].as_str().unwrap();
             match (change, kind) {
                 (1, "Secret") => object = users("other"),
                 (1, "Service") => object["spec"]["ports"][0]["port"] = 81.into(),
@@ -114,8 +115,8 @@ fn a_new_guard_reaches_a_workload_that_cannot_be_updated() {
 fn a_route_that_another_service_has_does_not_stop_the_workload() {
     let mut cluster = with(&[deployment("web", 1, "x:1", None)]);
     let mut other = cluster.service("shop_web").unwrap().spec.clone();
-    (other.annotations.name, other.annotations.labels) =
-        ("other".into(), [("skep.route".into(), "a.test/admin".into())].into_iter().collect());
+    other.annotations.name = "other".into();
+    other.annotations.labels = [("skep.route".into(), "a.test/admin".into())].into_iter().collect();
     cluster.apply(skep_backend::stacks::Step::CreateService(other));
     for object in [ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)] {
         cluster.put(object);
@@ -137,8 +138,8 @@ fn a_guarded_path_of_another_class_does_not_fall_to_an_open_rule() {
     assert!(stored(&with(&objects), "admin").is_none(), "the host is left to its own controller");
     let mut cluster = with(&objects);
     let mut other = cluster.service("shop_web").unwrap().spec.clone();
-    (other.annotations.name, other.annotations.labels) =
-        ("other".into(), [("skep.route".into(), "a.test".into())].into_iter().collect());
+    other.annotations.name = "other".into();
+    other.annotations.labels = [("skep.route".into(), "a.test".into())].into_iter().collect();
     cluster.apply(skep_backend::stacks::Step::CreateService(other));
     cluster.settle();
     assert!(stored(&cluster, "admin").is_some(), "the open route is outside of the namespace");

@@ -56,7 +56,8 @@ fn the_stand_in_of_a_namespace_covers_its_workloads_and_is_replaced_by_the_plann
 
     let mut cluster = guarded();
     let read = |cluster: &Cluster| cluster.world().0.document(NETWORKS).unwrap().read::<Namespace>().unwrap();
-    let (before, closed) = (read(&cluster), Namespace::closed("shop", cluster.service("shop_web").as_deref()));
+    let before = read(&cluster);
+    let closed = Namespace::closed("shop", cluster.service("shop_web").as_deref());
     assert_eq!(closed.workloads[0].service, before.workloads[0].service);
     write(&mut cluster, NETWORKS, closed.content());
     cluster.settle();

@@ -90,14 +90,13 @@ fn downgrade(schema: &mut Value) {
             .any(|key| schema[key] == true)
     };
     let is_optional = |field: &Value| field["nullable"] == true || field.get("default").is_some();
-    let optional = Vec::from_iter(
-        schema["properties"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(_, field)| is_optional(field))
-            .map(|(name, _)| json!(name)),
-    );
+    let optional: Vec<_> = schema["properties"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, field)| is_optional(field))
+        .map(|(name, _)| json!(name))
+        .collect();
     let is_open = is_open(schema);
     let Some(keywords) = schema.as_object_mut() else { return };
     keywords.retain(|key, _| match key.as_str() {
@@ -123,10 +122,11 @@ fn encode(document: &Value) -> Vec<u8> {
     };
     let path = |item: &Value| {
         let parameters = item["patch"]["parameters"].as_array().into_iter().flatten().flat_map(parameter);
-        field(8, &Vec::from_iter(parameters.chain(extensions(13, &item["patch"]))))
+        field(8, &parameters.chain(extensions(13, &item["patch"])).collect::<Vec<_>>())
     };
     let info = [text(1, &document["info"]["title"]), text(2, &document["info"]["version"])].concat();
-    let (paths, definitions) = (named(2, &document["paths"], path), named(1, &document["definitions"], schema));
+    let paths = named(2, &document["paths"], path);
+    let definitions = named(1, &document["definitions"], schema);
     [text(1, &document["swagger"]), field(2, &info), field(8, &paths), field(9, &definitions)].concat()
 }
 

@@ -64,7 +64,8 @@ fn bound(cluster: &Cluster) -> Vec<String> {
 
 #[tokio::test]
 async fn a_claim_that_is_created_again_gets_a_new_volume_unless_it_names_an_earlier_one() {
-    let (mut cluster, claim) = (shop().await, example(known(CLAIM), "data"));
+    let mut cluster = shop().await;
+    let claim = example(known(CLAIM), "data");
     let named = |volume: &str| patched(CLAIM, "data", json!({"spec": {"volumeName": volume}}));
     create(&mut cluster, &workload("Deployment")).await;
     for (claim, volume, warnings) in [
@@ -87,7 +88,8 @@ async fn a_claim_that_is_created_again_gets_a_new_volume_unless_it_names_an_earl
 /// Kubernetes, "StatefulSets: Limitations": deleting or scaling down a StatefulSet does not delete its volumes.
 #[tokio::test]
 async fn claims_of_members_stay_until_they_are_deleted() {
-    let (mut cluster, set) = (shop().await, workload("StatefulSet"));
+    let mut cluster = shop().await;
+    let set = workload("StatefulSet");
     create(&mut cluster, &set).await;
     let (code, message) = refusal(&cluster, "DELETE", &uri(CLAIM, "data-pg-1"), &json!({})).await;
     assert!(code == 403 && message.contains("in use by the StatefulSet pg"), "{message}");
@@ -142,7 +144,8 @@ async fn changes_of_a_class_and_of_annotations_reach_the_mount() {
 
 #[tokio::test]
 async fn a_claim_template_may_change_only_in_its_protection() {
-    let (mut cluster, mut set) = (shop().await, workload("StatefulSet"));
+    let mut cluster = shop().await;
+    let mut set = workload("StatefulSet");
     create(&mut cluster, &set).await;
     set["spec"]["volumeClaimTemplates"][0]["metadata"]["annotations"] = json!({"skep.backup": "@daily"});
     store(&mut cluster, Role::Admin, "PUT", &uri("StatefulSet", "pg"), &set).await;
@@ -162,7 +165,10 @@ async fn failures_of_a_volume_are_events_of_its_claim() {
     let mut events = cluster.world().list(known("Event"), Some("shop"));
     events.retain(|event| event["involvedObject"]["kind"] == CLAIM && event["involvedObject"]["name"] == "data");
     let shown = events.iter().map(|event| ["type", "reason", "message"].map(|key| event[key].as_str().unwrap()));
-    assert_eq!(Vec::from_iter(shown), [["Warning", "FailedBackup", "no space"], ["Warning", "FailedMove", "no node"]]);
+    assert_eq!(
+        shown.into_iter().collect::<Vec<_>>(),
+        [["Warning", "FailedBackup", "no space"], ["Warning", "FailedMove", "no node"]]
+    );
 }
 
 #[tokio::test]

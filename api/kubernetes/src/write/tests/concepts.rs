@@ -151,7 +151,8 @@ async fn the_service_of_the_api_and_the_default_accounts_always_exist() {
         403
     );
 
-    let (kind, account) = (known("ServiceAccount"), "/api/v1/namespaces/shop/serviceaccounts/default");
+    let kind = known("ServiceAccount");
+    let account = "/api/v1/namespaces/shop/serviceaccounts/default";
     let mounts = |cluster: &Cluster| -> Vec<Value> {
         cluster.world().list(kind, Some("shop")).iter().map(|one| one["automountServiceAccountToken"].clone()).collect()
     };

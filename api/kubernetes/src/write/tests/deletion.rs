@@ -30,10 +30,8 @@ fn no_finalizers() -> Value {
 #[tokio::test]
 async fn dependents_of_any_kind_go_with_their_last_owner_unless_they_are_orphaned() {
     let mut cluster = shop().await;
-    let (a, b) = (
-        create(&mut cluster, "ConfigMap", "a", &[], &[]).await,
-        create(&mut cluster, "ConfigMap", "b", &[], &[]).await,
-    );
+    let a = create(&mut cluster, "ConfigMap", "a", &[], &[]).await;
+    let b = create(&mut cluster, "ConfigMap", "b", &[], &[]).await;
     for kind in ["Role", "Lease", "PodDisruptionBudget", "Secret"] {
         create(&mut cluster, kind, "shared", &[&a, &b], &[]).await;
     }
@@ -90,7 +88,7 @@ async fn a_foreground_deletion_waits_for_dependents_and_ends_in_a_circle() {
 async fn an_orphaned_workload_leaves_only_its_pods_which_a_new_one_adopts() {
     let mut cluster = shop().await;
     let pods =
-        |cluster: &Cluster| Vec::from_iter(cluster.world().list(known("Pod"), None).iter().map(crate::view::key));
+        |cluster: &Cluster| cluster.world().list(known("Pod"), None).iter().map(crate::view::key).collect::<Vec<_>>();
     let before = pods(&cluster);
     accepted(&mut cluster, "DELETE", WEB, policy("Orphan")).await;
     cluster.publish("shop_web", 80, 8080);

@@ -76,7 +76,7 @@ fn effects(cluster: &Cluster) -> (Vec<ServiceSpec>, Vec<Document>, Option<Policy
             || labels.any(|key| key.starts_with("traefik."))
     };
     let world = cluster.world();
-    let specs = Vec::from_iter(world.0.services().iter().map(|service| service.spec.clone()));
+    let specs: Vec<_> = world.0.services().iter().map(|service| service.spec.clone()).collect();
     let users = specs.iter().filter(reaches).map(|spec| spec.annotations.name.clone()).collect();
     let objects = world.contents("shop").iter().map(|document| (**document).clone()).collect();
     let own = specs.into_iter().filter(|spec| spec.annotations.is_of("shop")).collect();

@@ -54,7 +54,8 @@ async fn what_an_earlier_release_stored_is_shown_valid_and_keeps_its_pods_throug
             cluster.world().revisions(known("Deployment"), "shop", "old").len(),
         )
     };
-    let (first, mut shown) = (pods(&cluster), get(&cluster, "Deployment", "old"));
+    let first = pods(&cluster);
+    let mut shown = get(&cluster, "Deployment", "old");
     let template = shown["spec"]["template"].clone();
     assert_eq!(template["spec"]["containers"][0]["resources"], json!({"limits": {"cpu": "500m"}}));
     shown["spec"]["replicas"] = json!(3);

@@ -8,12 +8,14 @@ const PODS: &str = "/api/v1/namespaces/shop/pods";
 
 #[tokio::test]
 async fn a_running_bare_pod_has_its_metadata_one_version_and_a_fixed_spec() {
-    let (mut cluster, uri) = (shop().await, format!("{PODS}/p"));
+    let mut cluster = shop().await;
+    let uri = format!("{PODS}/p");
     let mut pod = example(known("Pod"), "p");
     pod["metadata"]["finalizers"] = json!(["example.test/keep"]);
     accepted(&mut cluster, "POST", PODS, pod).await;
     accepted(&mut cluster, MERGE, &uri, json!({"metadata": {"labels": {"a": "b"}}})).await;
-    let (mut shown, task) = (get(&cluster, "Pod", "p"), cluster.service("shop_p").unwrap().spec.task.clone());
+    let mut shown = get(&cluster, "Pod", "p");
+    let task = cluster.service("shop_p").unwrap().spec.task.clone();
     assert_eq!(
         (&shown["status"]["phase"], &shown["metadata"]["finalizers"]),
         (&json!("Running"), &json!(["example.test/keep"]))
@@ -64,7 +66,8 @@ async fn the_labels_of_a_workloads_pod_reach_the_nodes_and_last_as_long_as_the_p
 
 #[tokio::test]
 async fn a_long_name_is_cut_for_the_host_name() {
-    let (mut cluster, name) = (shop().await, "p".repeat(70));
+    let mut cluster = shop().await;
+    let name = "p".repeat(70);
     accepted(&mut cluster, "POST", PODS, example(known("Pod"), &name)).await;
     let service = cluster.world().service_of(&cluster.world().document(known("Pod"), "shop", &name).unwrap()).unwrap();
     assert_eq!(service.spec.task.containers[0].hostname, name[..63]);
@@ -72,7 +75,8 @@ async fn a_long_name_is_cut_for_the_host_name() {
 
 #[tokio::test]
 async fn a_new_level_names_what_violates_it_and_refuses_its_restart() {
-    let (mut cluster, all) = (shop().await, collection(known("Deployment")));
+    let mut cluster = shop().await;
+    let all = collection(known("Deployment"));
     accepted(&mut cluster, "POST", &all, example(known("Deployment"), "plain")).await;
     let labelled =
         |mode: &str, level| json!({"metadata": {"labels": {format!("pod-security.kubernetes.io/{mode}"): level}}});
@@ -90,7 +94,8 @@ async fn a_new_level_names_what_violates_it_and_refuses_its_restart() {
 
 #[tokio::test]
 async fn an_annotation_of_an_ingress_on_another_object_is_a_warning() {
-    let (mut cluster, mut object) = (shop().await, example(known("Deployment"), "plain"));
+    let mut cluster = shop().await;
+    let mut object = example(known("Deployment"), "plain");
     object["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
     let warnings = store(&mut cluster, Role::Admin, "POST", &collection(known("Deployment")), &object).await.warnings;
     assert!(warnings.iter().any(|text| text.contains("it is an annotation of an Ingress")), "{warnings:?}");

@@ -33,7 +33,8 @@ fn save(cluster: &Cluster) -> SavedObjects {
 }
 
 fn interrupt(cluster: &mut Cluster, interruption: Option<Interruption>) {
-    let (path, points) = (Points::path("shop"), Points { interruption, ..Points::default() });
+    let path = Points::path("shop");
+    let points = Points { interruption, ..Points::default() };
     cluster.apply(Step::Put(Draft::new(cluster.world().0.document(&path).as_deref(), path, points.content())));
     cluster.settle();
 }
@@ -73,7 +74,8 @@ async fn members_return_to_their_volumes_after_the_namespace_was_deleted_and_on_
         json!({"replicas": 2, "volumeClaimTemplates": [template], "template": {"spec": {"containers": [container]}}});
     apply(&mut cluster, "StatefulSet", "db", json!({"spec": spec})).await;
     apply(&mut cluster, "Secret", "db", json!({"stringData": {"password": "first"}})).await;
-    let (saved, before) = (save(&cluster), cluster.service("shop_db").unwrap().spec.task.containers[0].mounts.clone());
+    let saved = save(&cluster);
+    let before = cluster.service("shop_db").unwrap().spec.task.containers[0].mounts.clone();
     accepted(&mut cluster, "DELETE", NAMESPACE, Value::Null).await;
     assert!(!has(&cluster, "Secret", "db"));
     for mut cluster in [cluster, Cluster::default()] {
@@ -89,7 +91,8 @@ async fn members_return_to_their_volumes_after_the_namespace_was_deleted_and_on_
 async fn later_objects_go_and_later_claims_and_secrets_stay_also_if_those_own_them() {
     let mut cluster = namespace().await;
     apply(&mut cluster, "Deployment", "web", json!({})).await;
-    let (saved, uid) = (save(&cluster), get(&cluster, "Deployment", "web")["metadata"]["uid"].clone());
+    let saved = save(&cluster);
+    let uid = get(&cluster, "Deployment", "web")["metadata"]["uid"].clone();
     apply(&mut cluster, "Deployment", "web", json!({"spec": {"replicas": 3}})).await;
     apply(&mut cluster, "Deployment", "later", json!({})).await;
     let owner = get(&cluster, "Deployment", "later")["metadata"]["uid"].take();
@@ -156,7 +159,8 @@ async fn a_revoked_right_stays_revoked_and_a_deleted_account_returns_without_its
         let subjects = json!([{"kind": "ServiceAccount", "name": name, "namespace": "shop"}]);
         apply(&mut cluster, "RoleBinding", name, json!({"subjects": subjects})).await;
     }
-    let (saved, uid) = (save(&cluster), get(&cluster, "ServiceAccount", "app")["metadata"]["uid"].clone());
+    let saved = save(&cluster);
+    let uid = get(&cluster, "ServiceAccount", "app")["metadata"]["uid"].clone();
     for (kind, name) in [("RoleBinding", "app"), ("ServiceAccount", "app")] {
         delete(&mut cluster, kind, name).await;
     }

@@ -54,12 +54,13 @@ async fn the_ingress_of_a_deleted_class_is_served_only_if_it_loses_no_guard() {
     assert!(cluster.service("shop_nas_service").is_none());
     accepted(&mut cluster, "DELETE", &format!("{CLASSES}/traefik"), json!({})).await;
     let routes = cluster.service("shop_nas_service").unwrap().spec.routes().to_vec();
-    assert_eq!(Vec::from_iter(routes.iter().map(route::Route::address)), ["open.test"]);
+    assert_eq!(routes.iter().map(route::Route::address).collect::<Vec<_>>(), ["open.test"]);
 }
 
 #[tokio::test]
 async fn a_published_port_stays_where_it_is_when_the_selector_changes() {
-    let (mut cluster, services) = (shop().await, collection(known("Service")));
+    let mut cluster = shop().await;
+    let services = collection(known("Service"));
     for name in ["blue", "green"] {
         accepted(&mut cluster, "POST", &collection(known("Deployment")), example(known("Deployment"), name)).await;
         let spec = json!({"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 8000}]});
@@ -85,8 +86,9 @@ async fn a_published_port_stays_where_it_is_when_the_selector_changes() {
 
 #[tokio::test]
 async fn a_published_port_stays_with_its_service_when_its_workload_is_deleted() {
-    let (mut cluster, services, deployments) =
-        (shop().await, collection(known("Service")), collection(known("Deployment")));
+    let mut cluster = shop().await;
+    let services = collection(known("Service"));
+    let deployments = collection(known("Deployment"));
     for name in ["site", "pending"] {
         accepted(&mut cluster, "POST", &deployments, example(known("Deployment"), name)).await;
         let spec = json!({"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 8000}]});
@@ -106,11 +108,12 @@ async fn a_published_port_stays_with_its_service_when_its_workload_is_deleted() 
 
 #[tokio::test]
 async fn a_host_port_is_published_once() {
-    let (mut cluster, mut pod) = (shop().await, example(known("Pod"), "edge"));
+    let mut cluster = shop().await;
+    let mut pod = example(known("Pod"), "edge");
     pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]);
     accepted(&mut cluster, "POST", &collection(known("Pod")), pod).await;
     assert_eq!(
-        Vec::from_iter(cluster.service("shop_edge").unwrap().spec.ports().map(|port| port.published)),
+        cluster.service("shop_edge").unwrap().spec.ports().map(|port| port.published).into_iter().collect::<Vec<_>>(),
         [Some(8080)]
     );
 }
@@ -128,7 +131,9 @@ fn ingress(host: &str) -> Value {
 
 #[tokio::test]
 async fn ways_past_the_guard_of_an_ingress_get_a_warning() {
-    let (mut cluster, services, mut guarded) = (shop().await, collection(known("Service")), ingress("web.test"));
+    let mut cluster = shop().await;
+    let services = collection(known("Service"));
+    let mut guarded = ingress("web.test");
     accepted(&mut cluster, "POST", &services, example(known("Service"), "web")).await;
     guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-url": "https://sso.test/verify"});
     assert!(warnings_of(&cluster, "POST", INGRESSES, &guarded).await.contains("any pod can reach web"));
@@ -162,7 +167,8 @@ fn a_list_says_that_it_lacks_the_objects_of_an_apply() {
 
 #[tokio::test]
 async fn a_load_balancer_has_an_event_while_it_is_pending() {
-    let (mut cluster, mut service) = (shop().await, example(known("Service"), "web"));
+    let mut cluster = shop().await;
+    let mut service = example(known("Service"), "web");
     cluster.core.paused = vec!["allocator"];
     service["spec"]["type"] = json!("LoadBalancer");
     accepted(&mut cluster, "POST", &collection(known("Service")), service).await;

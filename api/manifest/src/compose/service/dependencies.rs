@@ -35,7 +35,8 @@ pub fn read(node: &Node, names: &Names<'_>, problems: &mut Problems) -> Vec<Depe
         return dependencies;
     }
     for entry in entries(node, "depends_on", problems) {
-        let (mut condition, mut is_required) = (Condition::Started, true);
+        let mut condition = Condition::Started;
+        let mut is_required = true;
         for field in entries(&entry.value, "a dependency", problems) {
             let value = &field.value;
             match field.key.as_str() {

@@ -46,7 +46,8 @@ const MODES: [&str; 4] = ["replicated", "global", "replicated-job", "global-job"
 
 pub fn read(node: &Node, problems: &mut Problems) -> Deploy {
     let mut deploy = Deploy::default();
-    let (mut mode, mut replicas) = ("replicated".to_owned(), None);
+    let mut mode = "replicated".to_owned();
+    let mut replicas = None;
     for field in entries(node, "deploy", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -149,7 +150,8 @@ fn generic(node: &Node, problems: &mut Problems) -> BTreeMap<String, u64> {
                 unknown_key(field, "an entry of generic_resources", &["discrete_resource_spec"], problems);
                 continue;
             }
-            let (mut kind, mut count) = (String::new(), 0);
+            let mut kind = String::new();
+            let mut count = 0;
             for part in entries(&field.value, "discrete_resource_spec", problems) {
                 match part.key.as_str() {
                     "kind" => kind = text(&part.value, "kind", problems),

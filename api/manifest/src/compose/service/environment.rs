@@ -99,7 +99,9 @@ fn from_files(node: &Node, names: &Names<'_>, problems: &mut Problems) -> BTreeM
     let single = [std::rc::Rc::new(node.clone())];
     let list = if let Value::Sequence(list) = &node.value { list.as_slice() } else { &single };
     for item in list {
-        let (mut path, mut is_required, mut is_raw) = (String::new(), true, false);
+        let mut path = String::new();
+        let mut is_required = true;
+        let mut is_raw = false;
         if let Value::Mapping(_) = item.value {
             for field in entries(item, "env_file", problems) {
                 match field.key.as_str() {

@@ -9,7 +9,8 @@ use crate::yaml::{Node, Value};
 const KEYS: [&str; 7] = ["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"];
 
 pub fn read(node: &Node, problems: &mut Problems) -> Healthcheck {
-    let (mut check, mut is_disabled) = (Healthcheck::default(), false);
+    let mut check = Healthcheck::default();
+    let mut is_disabled = false;
     for field in entries(node, "healthcheck", problems) {
         let value = &field.value;
         match field.key.as_str() {

@@ -29,7 +29,8 @@ pub const KEYS: [&str; 11] = [
 
 /// Reads one of [`KEYS`].
 pub fn read(field: &Entry, container: &mut ContainerSpec, problems: &mut Problems) {
-    let (key, value) = (field.key.as_str(), &field.value);
+    let key = field.key.as_str();
+    let value = &field.value;
     // Earlier releases accepted and ignored these, so reading them now would replace tasks.
     if is_default(value) {
         let advice = match (key, value.as_text()) {
@@ -76,17 +77,23 @@ pub fn read(field: &Entry, container: &mut ContainerSpec, problems: &mut Problem
 pub fn finish(spec: &mut ServiceSpec, service: &Entry, problems: &mut Problems) {
     let given = |key: &str| service.value.get(key).filter(|node| !is_default(node));
     // Any change of a job runs it again, and earlier releases did not set the label.
-    if let Some(name) = given("container_name").and_then(|node| node.as_text()).filter(|_| !spec.mode.is_job()) {
+    if let Some(name) = given("container_name").and_then(|node| node.as_text())
+        && !spec.mode.is_job()
+    {
         spec.annotations.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
     }
-    if let Some(node) = given("expose").filter(|_| !spec.mode.is_job()) {
+    if let Some(node) = given("expose")
+        && !spec.mode.is_job()
+    {
         // As in Compose, `HOST:CONTAINER` stands for the container's port.
         let ports = crate::decode::texts(node, "expose", problems);
-        let ports = Vec::from_iter(ports.iter().filter_map(|port| port.rsplit(':').next()));
+        let ports: Vec<_> = ports.iter().filter_map(|port| port.rsplit(':').next()).collect();
         for wrong in ports.iter().filter(|port| exposed_range(port).is_none()) {
             problems.add(node.location, format!("expose: {wrong:?} is not a port: write 3000, 3000-3005 or 53/udp"));
         }
-        spec.annotations.labels.extend((!ports.is_empty()).then(|| (EXPOSE_LABEL.to_owned(), ports.join(","))));
+        if !ports.is_empty() {
+            spec.annotations.labels.push((EXPOSE_LABEL.to_owned(), ports.join(",")));
+        }
     }
     // On a bridge, names lead to containers that are not healthy yet. Health checks use their own service's name.
     if given("healthcheck").is_some() && !spec.mode.is_job() {

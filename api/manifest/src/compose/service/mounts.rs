@@ -124,7 +124,9 @@ pub fn volume(node: &Node, names: &Names<'_>, problems: &mut Problems) -> Option
 
 fn long(node: &Node, names: &Names<'_>, problems: &mut Problems) -> Option<Mount> {
     let mut result = mount(MountKind::Volume, "", "");
-    let (mut no_copy, mut subpath, mut creates) = (false, String::new(), None);
+    let mut no_copy = false;
+    let mut subpath = String::new();
+    let mut creates = None;
     for field in entries(node, "a volume", problems) {
         let value = &field.value;
         match field.key.as_str() {

@@ -23,7 +23,9 @@ pub fn read(node: &Node, is_swarm: bool, problems: &mut Problems) -> Vec<PortCon
                 Vec::new()
             }),
         };
-        if let Some(address) = read.first().and_then(|port| port.address).filter(|_| is_swarm) {
+        if let Some(address) = read.first().and_then(|port| port.address)
+            && is_swarm
+        {
             let text = format!(
                 "`stack deploy` cannot publish a port on {address} alone: use `skep apply`, or remove the address if the \
                  network may use the port"
@@ -158,7 +160,8 @@ fn short(line: &str) -> Result<Vec<PortConfig>, String> {
 /// Parses `80` or `8000-8010`.
 fn range(text: &str) -> Option<Vec<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
     (first > 0 && first <= last && usize::from(last - first) < MAX_RANGE).then(|| (first..=last).collect())
 }
 

@@ -165,12 +165,16 @@ fn page() -> String {
 fn every_key_has_an_example() {
     let advised = keys::REFUSED.iter().chain(keys::HARMLESS).chain(keys::WITHOUT_EFFECT).map(|(key, _)| *key);
     let all: BTreeSet<&str> = keys::KNOWN.iter().copied().chain(advised).collect();
-    assert_eq!(Vec::from_iter(EXAMPLES.iter().map(|(example, _)| key(example))), Vec::from_iter(all));
+    assert_eq!(
+        EXAMPLES.iter().map(|(example, _)| key(example)).collect::<Vec<_>>(),
+        all.into_iter().collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn the_page_is_current() {
-    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compose-keys.md"), page());
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compose-keys.md");
+    let page = page();
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
     }

@@ -98,14 +98,14 @@ fn long_form(node: &Node, label: &str, files: &mut Files<'_>, problems: &mut Pro
         "" => host.to_owned(),
         _ => format!("{}/{}", host.trim_end(), path.trim_prefix('/')),
     });
-    labels.insert(label.to_owned(), Vec::from_iter(routes).join(","));
+    labels.insert(label.to_owned(), routes.into_iter().collect::<Vec<_>>().join(","));
     labels
 }
 
 /// Reads the mapping of an `x-` key into labels `FAMILY.FIELD`.
 fn options(node: &Node, key: &str, family: &str, problems: &mut Problems) -> Labels {
     let fields = settings::find(key).map(Setting::fields).unwrap_or_default();
-    let known = Vec::from_iter(fields.iter().map(|(name, _)| *name));
+    let known: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
     let mut labels = Labels::new();
     for field in entries(node, family, problems) {
         let label = format!("{family}.{}", field.key);
@@ -139,7 +139,7 @@ fn headers(node: &Node, what: &str, problems: &mut Problems) -> String {
         }
         line
     };
-    Vec::from_iter(fields.iter().map(line)).join("\n")
+    fields.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// None of the labels if they are wrong, so that the mistake is reported once, with its line.

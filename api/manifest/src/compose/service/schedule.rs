@@ -47,7 +47,7 @@ pub fn read(node: &Node, problems: &mut Problems) -> Option<Schedule> {
                 "suspend" => schedule.is_suspended = boolean(value, "suspend", problems),
                 _ => {
                     let fields = settings::find(SCHEDULE_KEY).map(Setting::fields).unwrap_or_default();
-                    unknown_key(field, "a schedule", &Vec::from_iter(fields.iter().map(|(name, _)| *name)), problems);
+                    unknown_key(field, "a schedule", &fields.iter().map(|(name, _)| *name).collect::<Vec<_>>(), problems);
                 }
             }
         }

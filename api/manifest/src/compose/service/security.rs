@@ -27,7 +27,9 @@ pub fn devices(node: &Node, problems: &mut Problems) -> Vec<DeviceMapping> {
             devices.push(DeviceMapping::of_cdi(name.to_owned()));
             continue;
         }
-        let (mut host, mut container, mut access) = (String::new(), String::new(), String::new());
+        let mut host = String::new();
+        let mut container = String::new();
+        let mut access = String::new();
         if let Value::Mapping(_) = item.value {
             for field in entries(item, "a device", problems) {
                 match field.key.as_str() {

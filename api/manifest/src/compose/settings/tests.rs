@@ -51,7 +51,8 @@ fn a_wrong_key_gets_one_warning_with_its_line_and_the_right_key() {
         ("deploy: {labels: {skep.autoscaling.max: 3}}", "", "did you mean skep.autoscale.max?"),
         ("deploy: {labels: {io.skep.partition: 99}}", "", "io.skep.partition has no effect"),
     ] {
-        let (warnings, line) = (compose(service, volume).unwrap().warnings, if volume.is_empty() { 2 } else { 4 });
+        let warnings = compose(service, volume).unwrap().warnings;
+        let line = if volume.is_empty() { 2 } else { 4 };
         let [warning] = &warnings[..] else { panic!("{service}{volume}: {warnings:?}") };
         assert!(warning.starts_with(&format!("f.yml:{line}:")) && warning.contains(right), "{warning}");
     }

@@ -52,7 +52,8 @@ const IMPLIED: [&str; 7] = [
 ];
 
 pub fn add<'a>(entry: &mut Entry, rule: &Rule<'_>, names: &'a str, all: &Sections<'a>) {
-    let (mut waiting, mut read) = (Vec::from_iter(list(names).take(MAX_MIDDLEWARES + 1)), 0);
+    let mut waiting: Vec<_> = list(names).take(MAX_MIDDLEWARES + 1).into_iter().collect();
+    let mut read = 0;
     while let Some(reference) = waiting.get(read).copied() {
         if read == MAX_MIDDLEWARES {
             return entry.lack_guard("further middlewares".into());

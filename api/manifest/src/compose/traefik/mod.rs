@@ -54,8 +54,10 @@ pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], proble
         if labels(service).any(|labels| labels.get("traefik.enable").is_some_and(|flag| !is_true(flag))) {
             continue;
         }
-        let (routers, backends) = (sections(labels(service), "routers"), sections(labels(service), "services"));
-        let (mut entries, mut lacks) = (Vec::new(), BTreeSet::<String>::new());
+        let routers = sections(labels(service), "routers");
+        let backends = sections(labels(service), "services");
+        let mut entries = Vec::new();
+        let mut lacks = BTreeSet::<String>::new();
         // The requests of a router that is left out may fall to any entry.
         let mut loses_guarded_router = routers.len() > MAX_ROUTERS;
         for (at, (name, router)) in routers.iter().take(MAX_ROUTERS + 1).enumerate() {
@@ -80,7 +82,7 @@ pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], proble
             }
             lacks.insert(format!("what may be a guard (replace or remove {UNDECIDED})"));
         }
-        let entries = Vec::from_iter(entries.iter().map(Entry::to_string));
+        let entries: Vec<_> = entries.iter().map(Entry::to_string).collect();
         let routes = match &entries[..] {
             [] => continue,
             [only] => only.clone(),
@@ -89,7 +91,7 @@ pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], proble
         let but = if lacks.is_empty() {
             String::new()
         } else {
-            format!(", but WITHOUT {}", Vec::from_iter(lacks).join(", "))
+            format!(", but WITHOUT {}", lacks.into_iter().collect::<Vec<_>>().join(", "))
         };
         // Compose reads `$` as a variable.
         let routes = routes.replace('$', "$$");
@@ -120,7 +122,8 @@ fn labels(service: &StackService) -> impl Iterator<Item = &Labels> {
 
 /// Reads `traefik.http.KIND.NAME.OPTION`.
 fn sections<'a>(all: impl Iterator<Item = &'a Labels>, kind: &str) -> Sections<'a> {
-    let (prefix, mut sections) = (format!("traefik.http.{kind}."), Sections::new());
+    let prefix = format!("traefik.http.{kind}.");
+    let mut sections = Sections::new();
     for (key, value) in all.flatten().filter(|(key, _)| key.starts_with("traefik.")) {
         if let Some((name, option)) =
             key.to_ascii_lowercase().strip_prefix(&prefix).and_then(|rest| rest.split_once('.'))
@@ -147,7 +150,8 @@ impl Entry {
         middlewares: &Sections<'_>,
         exposed: Option<u16>,
     ) -> Option<Self> {
-        let (rule, mut entry) = (rule::parse(router.get("rule")?)?, Self::default());
+        let rule = rule::parse(router.get("rule")?)?;
+        let mut entry = Self::default();
         let one_or_all = |all: &[&str]| if let [only] = all { json!(only) } else { json!(all) };
         entry.set("host", if rule.hosts.is_empty() { json!("*") } else { one_or_all(&rule.hosts) });
         if !rule.paths.is_empty() {
@@ -176,7 +180,7 @@ impl Entry {
                 None => entry.lack("the port (add `port`, unless it is 80)".into()),
             }
         }
-        let points = Vec::from_iter(router.get("entrypoints").into_iter().flat_map(|names| list(names)));
+        let points: Vec<_> = router.get("entrypoints").into_iter().flat_map(|names| list(names)).collect();
         for point in points.iter().filter(|point| !["web", "http", "websecure", "https"].contains(point)) {
             entry.lack_guard(format!("the entry point {point} (routes are on the public ports)"));
         }
@@ -238,7 +242,7 @@ impl std::fmt::Display for Entry {
         write!(
             f,
             "{{{}}}",
-            Vec::from_iter(self.options.iter().map(|(key, value)| format!("{key}: {value}"))).join(", ")
+            self.options.iter().map(|(key, value)| format!("{key}: {value}")).collect::<Vec<_>>().join(", ")
         )
     }
 }

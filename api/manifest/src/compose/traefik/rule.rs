@@ -21,7 +21,10 @@ pub fn parse(text: &str) -> Option<Rule<'_>> {
         let values = matchers.into_iter().flat_map(|(_, values)| values).collect();
         match kind {
             "Host" if rule.hosts.is_empty() => rule.hosts = values,
-            "Path" | "PathPrefix" if rule.paths.is_empty() => (rule.paths, rule.is_exact) = (values, kind == "Path"),
+            "Path" | "PathPrefix" if rule.paths.is_empty() => {
+                rule.paths = values;
+                rule.is_exact = kind == "Path";
+            }
             _ => return None,
         }
     }

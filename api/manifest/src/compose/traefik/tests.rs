@@ -21,7 +21,7 @@ fn read(keys: &str) -> Stack {
 
 /// Each line is a label after `traefik.http.`.
 fn hint(labels: &str) -> String {
-    let labels = Vec::from_iter(labels.lines().map(|line| format!("'traefik.http.{}'", line.trim())));
+    let labels: Vec<_> = labels.lines().map(|line| format!("'traefik.http.{}'", line.trim())).collect();
     read(&format!("deploy: {{labels: [{}]}}", labels.join(", "))).warnings.concat()
 }
 
@@ -81,7 +81,7 @@ fn flags_of_hsts_that_browsers_ignore_are_left_out() {
     let route = |options: &str| {
         let options = options.split(' ').map(|option| format!("\nmiddlewares.safe.headers.{option}"));
         let router = "routers.web.rule=Host(`a.example.com`)\nrouters.web.middlewares=safe";
-        routes_of(&hint(&format!("{router}{}", String::from_iter(options))))
+        routes_of(&hint(&format!("{router}{}", options.into_iter().collect::<String>())))
     };
     let written = |options: &str| routes_of(&format!("x-route: {{host: a.example.com, {options}}}"));
     assert_eq!(route("stsSeconds=31536000 stsPreload=true"), written("hsts: 1y"));

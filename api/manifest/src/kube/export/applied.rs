@@ -15,7 +15,8 @@ use crate::stack::Object;
 impl Writer<'_> {
     /// `None` for a service that has no such manifest.
     pub fn applied(&mut self, spec: &ServiceSpec) -> Option<Value> {
-        let (from, name) = (self.from, &spec.annotations.name);
+        let from = self.from;
+        let name = &spec.annotations.name;
         PodDetails::of_task(&spec.task)?;
         from.cluster.services.get(name).filter(|present| present.model != Model::Docker)?;
         let object = from.objects.iter().find(|object| object.service.as_ref() == Some(name))?;

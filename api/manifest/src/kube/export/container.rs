@@ -188,7 +188,8 @@ pub fn requests(containers: &[ContainerSpec], whole: Option<&Reservations>) -> V
     let mut requests = vec![Reservations::default(); containers.len()];
     let limits =
         |container: &ContainerSpec| container.pod.as_ref().and_then(|part| part.limits.clone()).unwrap_or_default();
-    let (mut cpus, mut bytes) = (whole.nano_cpus, whole.memory);
+    let mut cpus = whole.nano_cpus;
+    let mut bytes = whole.memory;
     let together = |part: &PodContainer| part.role != Role::Init;
     for (container, request) in containers.iter().zip(&mut requests).skip(1) {
         let Some(part) = container.pod.as_ref().filter(|part| together(part)) else { continue };

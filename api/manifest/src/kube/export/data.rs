@@ -105,7 +105,8 @@ impl Data {
 
     /// The documents, with warnings.
     pub fn documents(&self, from: &Export<'_>) -> (Vec<Value>, Vec<String>) {
-        let (mut documents, mut warnings) = (Vec::new(), Vec::new());
+        let mut documents = Vec::new();
+        let mut warnings = Vec::new();
         for ((kind, namespace, object), keys) in &self.objects {
             let word = if *kind == FileKind::Secret { "Secret" } else { "ConfigMap" };
             let mut metadata = metadata(namespace, object);

@@ -59,7 +59,8 @@ impl Writer<'_> {
             }
         }
         let requests = container::requests(&task.containers, task.resources.reservations.as_ref());
-        let (mut main, mut init) = (Vec::new(), Vec::new());
+        let mut main = Vec::new();
+        let mut init = Vec::new();
         for (index, container) in task.containers.iter().enumerate() {
             let mounts = self.mounts(origin, container, &mut volumes);
             let mut written = container::write(container, origin, &requests[index], task.resources.limits.as_ref());
@@ -196,7 +197,9 @@ impl Writer<'_> {
         };
         let own = mount.source.strip_prefix(&prefix).unwrap_or(&mount.source);
         let member = format!("-{}-{{{{.Task.Ordinal}}}}", origin.name);
-        if let Some(claim) = own.strip_suffix(&member).filter(|_| origin.kind == Kind::StatefulSet) {
+        if let Some(claim) = own.strip_suffix(&member)
+            && origin.kind == Kind::StatefulSet
+        {
             volumes.claims.insert(claim.to_owned());
             return (claim.to_owned(), None);
         }
@@ -229,7 +232,9 @@ fn nfs(options: &VolumeOptions) -> Option<Value> {
 /// Writes settings that all containers of a pod have in common.
 fn shared(origin: &Origin, first: &ContainerSpec, pod: &mut Value) {
     let is_default = !origin.is_docker && first.stop_grace == Some(std::time::Duration::from_secs(30));
-    if let Some(grace) = first.stop_grace.and_then(seconds).filter(|_| !is_default) {
+    if let Some(grace) = first.stop_grace.and_then(seconds)
+        && !is_default
+    {
         pod["terminationGracePeriodSeconds"] = json!(grace);
     }
     if origin.kind != Kind::StatefulSet {

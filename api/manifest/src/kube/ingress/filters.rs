@@ -50,7 +50,9 @@ pub fn read<'a>(name: &str, nginx: impl Fn(&str) -> &'a str, route: &mut Labels)
         return Some(if is_on(main) { Outcome::Followed } else { Outcome::NoEffect });
     }
     let mut set = |option: &str, value: &str| {
-        route.extend((!value.is_empty()).then(|| (option.to_owned(), value.to_owned())));
+        if !value.is_empty() {
+            route.push((option.to_owned(), value.to_owned()));
+        }
     };
     match (name, or(name, "")) {
         ("auth-url", url) if ForwardAuth::parse(url).is_none() => {
@@ -111,7 +113,9 @@ fn rates<'a>(number: &dyn Fn(&str) -> &'a str) -> Option<String> {
     for (name, unit) in [("limit-rps", "s"), ("limit-rpm", "m")] {
         let count: u32 = number(name).parse().ok()?;
         let burst = count.saturating_mul(multiplier.unwrap_or(BURST_MULTIPLIER));
-        rates.extend((count > 0).then(|| format!("{count}/{unit} burst {burst}")));
+        if count > 0 {
+            rates.push(format!("{count}/{unit} burst {burst}"));
+        }
     }
     Some(rates.join(","))
 }

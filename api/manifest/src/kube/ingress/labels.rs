@@ -66,8 +66,8 @@ impl<'a> Routes<'a> {
         let served = objects.ingresses.iter().filter(|ingress| !ingress.is_foreign).flat_map(|ingress| &ingress.rules);
         // A route of any namespace or stack would get the requests.
         let of_cluster = objects.known.routes.iter().map(|(address, _)| address);
-        let addresses = BTreeSet::from_iter(served.map(|rule| &rule.address).chain(of_cluster));
-        let hosts = BTreeSet::from_iter(addresses.iter().map(|address| address.host.as_str()));
+        let addresses: BTreeSet<_> = served.map(|rule| &rule.address).chain(of_cluster).collect();
+        let hosts: BTreeSet<_> = addresses.iter().map(|address| address.host.as_str()).collect();
         let would_fall_through = |rule: &Rule| {
             let wildcard = rule.host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
             [&*rule.host, &wildcard, ""].iter().any(|host| hosts.contains(host)) && !addresses.contains(&rule.address)
@@ -94,7 +94,8 @@ impl<'a> Routes<'a> {
         pod: Option<&Pod>,
         frontends: &mut Frontends,
     ) -> (Labels, Vec<DeclaredFile>) {
-        let (mut labels, mut addresses) = (Labels::new(), BTreeSet::new());
+        let mut labels = Labels::new();
+        let mut addresses = BTreeSet::new();
         for (ingress, entries) in &mut self.ingresses {
             for entry in entries {
                 let Ok((to, own)) = &entry.resolved else { continue };
@@ -122,7 +123,11 @@ impl<'a> Routes<'a> {
                 }
             }
         }
-        let files = BTreeSet::from_iter(route::secrets(&labels)).into_iter().filter_map(|name| self.files.get(name));
+        let files = route::secrets(&labels)
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .filter_map(|name| self.files.get(name));
         let files = files.cloned().collect();
         (labels, files)
     }
@@ -144,7 +149,8 @@ impl<'a> Routes<'a> {
 
 impl<'a> Resolver<'a> {
     fn new(objects: &'a Objects, stack: &'a str, problems: &mut Problems) -> Self {
-        let (mut mains, mut canaries) = (BTreeMap::new(), BTreeMap::new());
+        let mut mains = BTreeMap::new();
+        let mut canaries = BTreeMap::new();
         for ingress in objects.ingresses.iter().filter(|ingress| !ingress.is_foreign) {
             let owners = if ingress.is_canary() { &mut canaries } else { &mut mains };
             for rule in ingress.rules.iter().filter(|rule| rule.redirects.is_none()) {
@@ -154,7 +160,8 @@ impl<'a> Resolver<'a> {
                 }
             }
         }
-        let mut own = BTreeSet::from_iter(objects.workloads.iter().map(|workload| service_name(stack, &workload.meta)));
+        let mut own: BTreeSet<_> =
+            objects.workloads.iter().map(|workload| service_name(stack, &workload.meta)).collect();
         let known = &objects.known;
         own.extend(known.holders.values().cloned());
         let taken = known.routes.iter().filter(|(_, service)| !own.contains(service));
@@ -281,7 +288,7 @@ impl<'a> Resolver<'a> {
         let object = written.strip_prefix(&format!("{namespace}/")).unwrap_or(written);
         let data = self.objects.data(FileKind::Config, namespace, object);
         let data = data.ok_or_else(|| lacks(*location, &format!("ConfigMap {object} in this namespace"), problems))?;
-        let mut lines = Vec::from_iter(ingress.options.route.get("response-headers").cloned());
+        let mut lines: Vec<_> = ingress.options.route.get("response-headers").cloned().into_iter().collect();
         for (name, (content, _)) in &data.values {
             let value = String::from_utf8_lossy(&content.0);
             if value.trim().contains(['\n', '$']) {
@@ -329,7 +336,8 @@ impl Ingress {
 
     /// The address of a rule, which only needs a valid host and path.
     pub(super) fn address_of(&self, rule: &Rule) -> Result<RouteAddress, String> {
-        let (mut labels, name) = (rule.labels("trial", 80), "trial");
+        let mut labels = rule.labels("trial", 80);
+        let name = "trial";
         labels.extend(self.options.route.get("exact").map(|flag| (key(name, "exact"), flag.clone())));
         Ok(read_trial(labels)?.into_iter().next().map(RouteAddress::from).unwrap_or_default())
     }

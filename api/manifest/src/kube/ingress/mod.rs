@@ -147,7 +147,7 @@ impl Ingress {
     /// Adds a rule for the other form of each host, unless the Ingress serves that too.
     fn add_redirects(&mut self) {
         let own = self.rules.iter().filter(|rule| rule.is_root() && !rule.is_exact);
-        let mut hosts = BTreeSet::from_iter(own.map(|rule| rule.host.clone()));
+        let mut hosts: BTreeSet<_> = own.map(|rule| rule.host.clone()).into_iter().collect();
         let named =
             self.rules.iter().enumerate().filter(|(_, rule)| self.options.redirects_www && !rule.host.is_empty());
         let redirect = |(position, rule): (usize, &Rule)| {
@@ -156,13 +156,14 @@ impl Ingress {
             let redirects = Some((position, rule.host.clone()));
             hosts.insert(host.clone()).then(|| Rule { host, path, is_exact, strips_path, redirects, ..rule.clone() })
         };
-        let redirects = Vec::from_iter(named.filter_map(redirect));
+        let redirects: Vec<_> = named.filter_map(redirect).collect();
         self.rules.extend(redirects);
     }
 
     fn read_path(&mut self, host: &str, node: &Node, problems: &mut Problems) {
         check_keys(node, "a path of an Ingress", &["path", "pathType", "backend"], problems);
-        let (written, kind) = (word(node, "path", problems), word(node, "pathType", problems));
+        let written = word(node, "path", problems);
+        let kind = word(node, "pathType", problems);
         if !["Exact", "Prefix", "ImplementationSpecific"].contains(&kind.as_str()) {
             problems.add(node.location, format!("pathType is Exact, Prefix or ImplementationSpecific, not {kind:?}"));
         }
@@ -179,7 +180,9 @@ impl Ingress {
             self.options.ignored_guard = text;
         }
         let Some(backend) = node.get("backend") else { return problems.add(node.location, "the path has no backend") };
-        let (host, path, is_exact) = (host.to_owned(), path.to_owned(), kind == "Exact");
+        let host = host.to_owned();
+        let path = path.to_owned();
+        let is_exact = kind == "Exact";
         self.rules.extend(read_backend(backend, problems).map(|rule| Rule {
             host,
             path,

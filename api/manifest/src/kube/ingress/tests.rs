@@ -31,7 +31,7 @@ fn labels(objects: &str) -> Result<Labels, String> {
 
 /// `annotation` is one of ingress-nginx, and `more` continues the spec.
 fn routes(annotations: &[&str], path: &str, more: &str) -> Result<Vec<Route>, String> {
-    let annotations = Vec::from_iter(annotations.iter().map(|one| format!("nginx.ingress.kubernetes.io/{one}")));
+    let annotations: Vec<_> = annotations.iter().map(|one| format!("nginx.ingress.kubernetes.io/{one}")).collect();
     let ingress = format!(
         "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{name: web, annotations: {{{}}}}}\nspec:\n  \
          rules: [{{host: a.example.com, http: {{paths: [{{path: '{path}', pathType: Prefix, backend: {BACKEND}}}]}}}}]\n{more}",
@@ -50,7 +50,7 @@ fn autoscale(version: &str, more: &str) -> Result<Autoscale, String> {
 #[test]
 fn a_rule_leads_to_the_port_of_the_pod() {
     let all = routes(&[], "/api", "  defaultBackend: {service: {name: web, port: {name: front}}}").unwrap();
-    let found = Vec::from_iter(all.iter().map(|route| (route.address(), route.port, route.tls.clone())));
+    let found: Vec<_> = all.iter().map(|route| (route.address(), route.port, route.tls.clone())).collect();
     assert_eq!(found, [("a.example.com/api".into(), 8080, Tls::None), ("*".into(), 8080, Tls::None)]);
 }
 
@@ -131,7 +131,7 @@ fn annotations_for_filters_say_the_same_as_options() {
         let options = options.split('|').filter_map(|option| option.split_once('='));
         let labels = options.map(|(name, value)| (format!("skep.route.{name}"), value.to_owned()));
         let expected = route::read(&labels.chain([("skep.route".into(), "a.test".into())]).collect()).unwrap();
-        let found = routes(&Vec::from_iter(annotations.split('|')), "/", headers).unwrap();
+        let found = routes(&annotations.split('|').collect::<Vec<_>>(), "/", headers).unwrap();
         assert_eq!(found[0].filters, expected[0].filters, "{annotations}");
     }
     assert_eq!(routes(&["app-root: /app1"], "/app1", "").unwrap()[0].filters, None, "it would redirect to itself");
@@ -149,7 +149,7 @@ fn annotations_that_ask_for_https_get_it() {
 #[test]
 fn the_other_form_of_a_host_is_redirected() {
     let all = routes(&["from-to-www-redirect: 'true'"], "/", "").unwrap();
-    let found = Vec::from_iter(all.iter().map(|route| (&*route.host, &*route.redirect_to)));
+    let found: Vec<_> = all.iter().map(|route| (&*route.host, &*route.redirect_to)).collect();
     assert_eq!(found, [("a.example.com", ""), ("www.a.example.com", "http://a.example.com")]);
 }
 
@@ -177,8 +177,9 @@ fn a_compose_file_says_the_same_in_short() {
     let long = "{host: a.test, path: api, port: 3000, allow: [10.0.0.0/8, '::1']}";
     let spec =
         read(&format!("    x-route: [shop.example.com, {long}]\n    deploy: {{x-autoscale: 0-5, x-canary: true}}"));
-    let (spec, of) = (spec.unwrap(), |route: &Route| (route.address(), route.port, route.allow.len()));
-    let found = Vec::from_iter(spec.routes().iter().map(of));
+    let spec = spec.unwrap();
+    let of = |route: &Route| (route.address(), route.port, route.allow.len());
+    let found: Vec<_> = spec.routes().iter().map(of).collect();
     assert_eq!(found, [("shop.example.com".into(), 80, 0), ("a.test/api".into(), 3000, 2)]);
     assert_eq!(Autoscale::of(&spec).map(|bounds| (bounds.min, bounds.max)), Some((0, 5)));
     assert_eq!(skep_proto::model::canary::CanaryRules::of(&spec).unwrap().steps, [10, 50]);

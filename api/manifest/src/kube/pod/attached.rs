@@ -17,7 +17,8 @@ pub fn attach(container: &mut ContainerSpec, context: &Context<'_>, uses: &mut U
     let of_variables = pod.variables.iter_mut().map(|variable| (&mut variable.from, &variable.value));
     let of_files =
         pod.folders.iter_mut().flat_map(|folder| &mut folder.files).map(|file| (&mut file.from, &file.value));
-    let (mut files, mut targets) = (Vec::new(), BTreeSet::new());
+    let mut files = Vec::new();
+    let mut targets = BTreeSet::new();
     for (from, wanted) in of_variables.chain(of_files).filter_map(|(from, key)| Some((from.as_mut()?, key))) {
         let kind = if from.is_secret { FileKind::Secret } else { FileKind::Config };
         let Some(data) = context.objects.data(kind, &context.owner.namespace, &from.name) else { continue };

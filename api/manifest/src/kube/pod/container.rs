@@ -278,9 +278,12 @@ fn lifecycle(node: &Node, ports: &[ContainerPort], container: &mut ContainerSpec
 }
 
 fn ports(node: &Node, pod: &mut Pod, problems: &mut Problems) -> Vec<ContainerPort> {
-    let (mut ports, mut names) = (Vec::new(), BTreeSet::new());
+    let mut ports = Vec::new();
+    let mut names = BTreeSet::new();
     for item in items(node, "ports", problems) {
-        let (mut name, mut number, mut host) = (String::new(), None, None);
+        let mut name = String::new();
+        let mut number = None;
+        let mut host = None;
         let mut protocol = skep_proto::model::service::Protocol::Tcp;
         for field in entries(item, "a port", problems) {
             let value = &field.value;

@@ -61,7 +61,9 @@ impl<'a> Context<'a> {
             Kind::Job => vec![("batch.kubernetes.io/job-name", name.as_str()), ("job-name", name)],
             _ => Vec::new(),
         };
-        added.extend(workload.is_indexed.then_some((COMPLETION_INDEX, ORDINAL)));
+        if workload.is_indexed {
+            added.push((COMPLETION_INDEX, ORDINAL));
+        }
         Self {
             added_labels: added.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
             objects,

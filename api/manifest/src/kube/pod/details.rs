@@ -27,7 +27,8 @@ pub fn of(container: &mut ContainerSpec) -> &mut PodDetails {
 
 impl Common {
     pub fn new(context: &Context<'_>) -> Self {
-        let (namespace, account) = (context.namespace(), context.account().to_owned());
+        let namespace = context.namespace();
+        let account = context.account().to_owned();
         Self {
             has_token: context
                 .objects
@@ -43,7 +44,8 @@ impl Common {
 
     /// Reads a field of the pod. Returns false for one that is none of these details.
     pub fn read(&mut self, field: &Entry, constraints: &mut Placement, problems: &mut Problems) -> bool {
-        let (key, value) = (field.key.as_str(), &field.value);
+        let key = field.key.as_str();
+        let value = &field.value;
         match key {
             "serviceAccountName" | "serviceAccount" => {
                 if !crate::kube::meta::is_name(&text(value, key, problems)) {

@@ -62,7 +62,8 @@ pub fn read(
     problems: &mut Problems,
 ) {
     for item in items(node, "env", problems) {
-        let (mut name, mut value) = (String::new(), String::new());
+        let mut name = String::new();
+        let mut value = String::new();
         let mut is_left_out = false;
         for field in entries(item, "a variable", problems) {
             match field.key.as_str() {
@@ -121,7 +122,9 @@ fn reference<'a>(
     needs_key: bool,
     problems: &mut Problems,
 ) -> Option<(&'a super::super::data::Data, String)> {
-    let (mut name, mut key, mut optional) = (String::new(), String::new(), false);
+    let mut name = String::new();
+    let mut key = String::new();
+    let mut optional = false;
     for field in entries(node, "a reference", problems) {
         match field.key.as_str() {
             "name" => name = text(&field.value, "name", problems),
@@ -230,7 +233,9 @@ pub fn resource_of(
     context: &Context<'_>,
     problems: &mut Problems,
 ) -> Option<String> {
-    let (mut resource, mut divisor, mut amounts) = (String::new(), 1000, own.cloned());
+    let mut resource = String::new();
+    let mut divisor = 1000;
+    let mut amounts = own.cloned();
     for field in entries(node, "resourceFieldRef", problems) {
         match field.key.as_str() {
             "resource" => resource = text(&field.value, "resource", problems),
@@ -310,7 +315,9 @@ pub fn unresolved(
                 _ => unknown_key(field, "envFrom", &["prefix", "configMapRef", "secretRef"], problems),
             }
         }
-        variables.extend(variable.from.is_some().then_some(variable));
+        if variable.from.is_some() {
+            variables.push(variable);
+        }
     }
     for item in env.map(|list| items(list, "env", problems)).unwrap_or_default() {
         let mut variable = Variable::default();
@@ -333,14 +340,17 @@ pub fn unresolved(
         if item.get("valueFrom").is_none() {
             literals.set(&variable.name, variable.value.clone());
         }
-        variables.extend((!variable.name.is_empty()).then_some(variable));
+        if !variable.name.is_empty() {
+            variables.push(variable);
+        }
     }
     variables
 }
 
 /// Reads a reference like `secretKeyRef` or `configMapRef`, and reports it if it cannot be resolved now.
 fn refer(variable: &mut Variable, field: &Entry, context: &Context<'_>, problems: &mut Problems) {
-    let (is_secret, needs_key) = (field.key.starts_with("secret"), field.key.ends_with("KeyRef"));
+    let is_secret = field.key.starts_with("secret");
+    let needs_key = field.key.ends_with("KeyRef");
     let kind = if is_secret { FileKind::Secret } else { FileKind::Config };
     let written = |key| field.value.get(key).and_then(|value| value.as_text()).unwrap_or_default().to_owned();
     // The node reads an attached value from the cluster's secret, so the files need not have it.

@@ -36,7 +36,10 @@ pub struct File {
 
 /// Reads `configMap` and `secret`: all keys, or those in `items`.
 pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mut Problems) -> Vec<File> {
-    let (mut name, mut optional, mut default, mut chosen) = (String::new(), false, MODE, None);
+    let mut name = String::new();
+    let mut optional = false;
+    let mut default = MODE;
+    let mut chosen = None;
     for field in entries(node, "a volume of data", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -63,7 +66,8 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
     };
     let file = |path: &str, key: &str, mode: u32, location: SourceLocation| {
         let content = data.values.get(key).map(|(content, _)| content.clone());
-        let (of, named) = ((name.clone(), key.to_owned()), data.names.get(key).cloned());
+        let of = (name.clone(), key.to_owned());
+        let named = data.names.get(key).cloned();
         let is_known = content.is_some() || named.is_some();
         is_known.then(|| File {
             field: String::new(),
@@ -97,7 +101,9 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
 }
 
 pub fn key_to_path(node: &Node, default: u32, problems: &mut Problems) -> (String, String, u32) {
-    let (mut key, mut path, mut bits) = (String::new(), String::new(), default);
+    let mut key = String::new();
+    let mut path = String::new();
+    let mut bits = default;
     for field in entries(node, "an item", problems) {
         match field.key.as_str() {
             "key" => key = text(&field.value, "key", problems),
@@ -140,7 +146,9 @@ pub fn downward(node: &Node, mut default: u32, context: &Context<'_>, problems: 
             "defaultMode" => default = mode(&field.value, problems),
             "items" => {
                 for item in items(&field.value, "items", problems) {
-                    let (mut path, mut content, mut bits) = (String::new(), None, default);
+                    let mut path = String::new();
+                    let mut content = None;
+                    let mut bits = default;
                     for part in entries(item, "an item", problems) {
                         match part.key.as_str() {
                             "path" => path = relative(&part.value, problems),

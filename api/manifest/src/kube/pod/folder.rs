@@ -78,7 +78,8 @@ pub fn read(field: &Entry, default: u32, context: &Context<'_>, problems: &mut P
 }
 
 fn of_data(node: &Node, is_secret: bool, mode: u32, context: &Context<'_>, problems: &mut Problems) -> Vec<Projection> {
-    let (mut from, mut chosen) = (DataRef { is_secret, ..DataRef::default() }, Vec::new());
+    let mut from = DataRef { is_secret, ..DataRef::default() };
+    let mut chosen = Vec::new();
     for field in entries(node, "a volume of data", problems) {
         let value = &field.value;
         match field.key.as_str() {

@@ -168,8 +168,10 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
     };
     let mut security = security::Pod::default();
     let is_docker = context.owner.is_docker();
-    let (mut grace, mut hosts) = ((!is_docker).then_some(GRACE), Vec::new());
-    let (mut dns, mut dns_policy) = (None, None);
+    let mut grace = (!is_docker).then_some(GRACE);
+    let mut hosts = Vec::new();
+    let mut dns = None;
+    let mut dns_policy = None;
     let mut volumes = volume::Volumes::default();
     let mut lists: Vec<(Role, &Rc<Node>)> = Vec::new();
     let mut common = context.has_details().then(|| details::Common::new(context));
@@ -307,7 +309,8 @@ fn restart(node: &Node, problems: &mut Problems) -> Option<Restart> {
 fn host_aliases(node: &Node, problems: &mut Problems) -> Vec<String> {
     let mut lines = Vec::new();
     for item in items(node, "hostAliases", problems) {
-        let (mut ip, mut names) = (String::new(), Vec::new());
+        let mut ip = String::new();
+        let mut names = Vec::new();
         for field in entries(item, "a host alias", problems) {
             match field.key.as_str() {
                 "ip" => ip = text(&field.value, "ip", problems),
@@ -338,7 +341,8 @@ fn dns_config(node: &Node, problems: &mut Problems) -> DnsConfig {
             "options" => {
                 for item in items(value, "options", problems) {
                     let part = |key: &str| item.get(key).and_then(|node| node.as_text()).unwrap_or_default().to_owned();
-                    let (name, value) = (part("name"), part("value"));
+                    let name = part("name");
+                    let value = part("value");
                     dns.options.push(if value.is_empty() { name } else { format!("{name}:{value}") });
                 }
             }

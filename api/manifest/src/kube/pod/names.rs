@@ -10,7 +10,8 @@ const TASK_NAME: &str = "{{.Task.Name}}";
 
 /// Gives pods a name that is a DNS label, and exposes the same name inside them.
 pub fn name(task: &mut TaskSpec, context: &Context<'_>) {
-    let (name, kind) = (&context.owner.name, context.workload.kind);
+    let name = &context.owner.name;
+    let kind = context.workload.kind;
     let pod = format!("{}-{{{{.Task.ShortID}}}}", name_prefix(name));
     let uses_node = task.networks.iter().any(|network| network.target == "host");
     // A stored pod keeps its uid from task to task.

@@ -81,7 +81,9 @@ pub fn node_terms(node: &Node, problems: &mut Problems) -> Vec<Selector> {
             requirements.extend(list.iter().filter_map(|item| selector::expression(item, problems)));
         }
         // An empty term matches no node.
-        terms.extend((!requirements.is_empty()).then(|| with_present_labels(Selector { requirements })));
+        if !requirements.is_empty() {
+            terms.push(with_present_labels(Selector { requirements }));
+        }
     }
     if terms.is_empty() {
         problems.add(node.location, "nodeSelectorTerms needs a term with an expression");
@@ -98,7 +100,8 @@ pub fn affinity(
     problems: &mut Problems,
 ) -> Vec<WeightedTerm> {
     for field in entries(node, "affinity", problems) {
-        let (value, details) = (&field.value, details.as_deref_mut());
+        let value = &field.value;
+        let details = details.as_deref_mut();
         match field.key.as_str() {
             "nodeAffinity" => node_affinity(value, placement, details.map(|pod| &mut pod.affinity), problems),
             "podAffinity" => pod_affinity(value, context, details.map(|pod| &mut pod.pod_affinity), problems),
@@ -239,7 +242,8 @@ fn anti_affinity(
 
 pub fn spread(node: &Node, placement: &mut Placement, problems: &mut Problems) {
     for item in items(node, "topologySpreadConstraints", problems) {
-        let (mut topology, mut must) = (String::new(), true);
+        let mut topology = String::new();
+        let mut must = true;
         for field in entries(item, "a spread constraint", problems) {
             match field.key.as_str() {
                 "topologyKey" => topology = text(&field.value, "topologyKey", problems),

@@ -40,7 +40,8 @@ fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> PodTerm 
     let mut term = PodTerm::default();
     let fields = entries(node, "a term", problems);
     for field in fields {
-        let (key, value) = (field.key.as_str(), &field.value);
+        let key = field.key.as_str();
+        let value = &field.value;
         match key {
             "labelSelector" => term.pods = Some(selector::read(value, problems)),
             "namespaces" => {

@@ -31,7 +31,11 @@ const UNREAD_PROBE_KEYS: UnreadKeys<'_> = UnreadKeys {
 /// Reads a probe. `ports` are the container's.
 pub fn read(node: &Node, what: &str, ports: &[ContainerPort], problems: &mut Problems) -> Option<Probe> {
     let mut action = None;
-    let (mut delay, mut period, mut timeout, mut successes, mut failures) = (0, 10, 1, 1, 3);
+    let mut delay = 0;
+    let mut period = 10;
+    let mut timeout = 1;
+    let mut successes = 1;
+    let mut failures = 3;
     let mut actions = 0;
     for field in entries(node, what, problems) {
         let value = &field.value;
@@ -126,7 +130,8 @@ fn read_action(kind: &str, node: &Node, ports: &[ContainerPort], problems: &mut 
             Some(Action::TcpSocket { host: String::new(), port: port? })
         }
         _ => {
-            let (mut host, mut port) = (String::new(), None);
+            let mut host = String::new();
+            let mut port = None;
             for field in entries(node, "tcpSocket", problems) {
                 match field.key.as_str() {
                     "host" => host = text(&field.value, "host", problems),

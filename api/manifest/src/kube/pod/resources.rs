@@ -34,7 +34,8 @@ fn kind_of(name: &str) -> String {
 
 /// Reads `resources` as (requests, limits). Missing requests equal the limits, except with Docker's defaults.
 pub fn read(node: &Node, is_docker: bool, problems: &mut Problems) -> (Amount, Amount) {
-    let (mut requests, mut limits) = (None, Amount::default());
+    let mut requests = None;
+    let mut limits = Amount::default();
     for field in entries(node, "resources", problems) {
         match field.key.as_str() {
             "requests" => requests = Some(amount(&field.value, "requests", problems)),
@@ -104,7 +105,8 @@ pub fn limits(amount: &Amount) -> Option<Limits> {
 /// The reservation of a task: the sum of its main containers and sidecars, or its largest init container if that needs
 /// more (kubelet, "resource sharing within containers").
 pub fn whole(containers: &[ContainerSpec], uses: &Uses) -> Resources {
-    let (mut together, mut largest) = (Amount::default(), Amount::default());
+    let mut together = Amount::default();
+    let mut largest = Amount::default();
     for (container, request) in containers.iter().zip(&uses.requests) {
         if container.pod.as_ref().is_some_and(|pod| pod.role == Role::Init) {
             largest.nano_cpus = largest.nano_cpus.max(request.nano_cpus);

@@ -79,7 +79,8 @@ pub fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Volu
         if item.get("name").and_then(|name| name.as_text()).is_some_and(|name| context.own_claim(name).is_some()) {
             continue;
         }
-        let (mut name, mut found) = (String::new(), None);
+        let mut name = String::new();
+        let mut found = None;
         for field in entries(item, "a volume", problems) {
             let value = &field.value;
             let read = match field.key.as_str() {
@@ -136,7 +137,8 @@ fn scratch(driver: Option<Driver>) -> Volume {
 }
 
 fn empty_dir(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Volume {
-    let (mut in_memory, mut limit) = (false, None);
+    let mut in_memory = false;
+    let mut limit = None;
     for field in entries(node, "emptyDir", problems) {
         match field.key.as_str() {
             "medium" => match text(&field.value, "medium", problems).as_str() {
@@ -168,7 +170,8 @@ fn empty_dir(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Vol
 }
 
 fn host_path(node: &Node, problems: &mut Problems) -> Volume {
-    let (mut path, mut kind) = (String::new(), String::new());
+    let mut path = String::new();
+    let mut kind = String::new();
     for field in entries(node, "hostPath", problems) {
         match field.key.as_str() {
             "path" => path = text(&field.value, "path", problems),
@@ -192,7 +195,8 @@ fn host_path(node: &Node, problems: &mut Problems) -> Volume {
 }
 
 fn claim(node: &Node, context: &Context<'_>, volumes: &mut Volumes, problems: &mut Problems) -> Volume {
-    let (mut name, mut read_only) = (String::new(), false);
+    let mut name = String::new();
+    let mut read_only = false;
     for field in entries(node, "persistentVolumeClaim", problems) {
         match field.key.as_str() {
             "claimName" => name = text(&field.value, "claimName", problems),
@@ -207,7 +211,9 @@ fn claim(node: &Node, context: &Context<'_>, volumes: &mut Volumes, problems: &m
         );
         return Volume::Nothing;
     };
-    if let Some(bound) = claim.persistent_volume(context.stack).filter(|_| context.objects.known.binds_volumes()) {
+    if let Some(bound) = claim.persistent_volume(context.stack)
+        && context.objects.known.binds_volumes()
+    {
         let Some(spec) = context.objects.persistent_volumes.get(bound).filter(|_| context.has_details()) else {
             problems.add_missing(node.location, format!("there is no PersistentVolume {bound:?} for the claim {name}"));
             return Volume::Nothing;
@@ -281,7 +287,9 @@ fn of_claim(claim: &Claim, volume: String, context: &Context<'_>) -> (Mount, Dec
 }
 
 fn nfs(node: &Node, context: &Context<'_>, declared: &mut Vec<DeclaredVolume>, problems: &mut Problems) -> Volume {
-    let (mut server, mut path, mut read_only) = (String::new(), String::new(), false);
+    let mut server = String::new();
+    let mut path = String::new();
+    let mut read_only = false;
     for field in entries(node, "nfs", problems) {
         match field.key.as_str() {
             "server" => server = text(&field.value, "server", problems),

@@ -30,7 +30,8 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
         deadline: None,
         is_suspended: false,
     };
-    let (mut template, mut concurrency) = (None, None);
+    let mut template = None;
+    let mut concurrency = None;
     for field in entries(spec, "a CronJob", problems) {
         let value = &field.value;
         match field.key.as_str() {

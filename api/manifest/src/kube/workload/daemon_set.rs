@@ -20,7 +20,10 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
-    let (mut selector, mut missing, mut surge, mut ready) = (None, Amount::Pods(1), Amount::Pods(0), None);
+    let mut selector = None;
+    let mut missing = Amount::Pods(1);
+    let mut surge = Amount::Pods(0);
+    let mut ready = None;
     for field in entries(spec, "a DaemonSet", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -46,7 +49,8 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
 }
 
 fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> (Amount, Amount) {
-    let (mut missing, mut surge) = (Amount::Pods(1), Amount::Pods(0));
+    let mut missing = Amount::Pods(1);
+    let mut surge = Amount::Pods(0);
     for field in entries(node, "updateStrategy", problems) {
         match field.key.as_str() {
             "type" => workload.read_strategy_type(&field.value, problems),

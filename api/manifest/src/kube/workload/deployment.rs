@@ -25,7 +25,10 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
-    let (mut count, mut selector, mut strategy, mut ready) = (1, None, None, None);
+    let mut count = 1;
+    let mut selector = None;
+    let mut strategy = None;
+    let mut ready = None;
     for field in entries(spec, "a Deployment", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -55,7 +58,8 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
     let (update, pace) = read_strategy(strategy.map(|node| &**node), count, ready, problems);
     let seconds = spec.get("progressDeadlineSeconds").and_then(|node| node.as_text()?.parse::<u32>().ok());
     let deadline = Some(Duration::from_secs(seconds.unwrap_or(600).into()));
-    (workload.update, workload.order.pace) = (Some(update), Some(Pace { deadline, ..pace }));
+    workload.update = Some(update);
+    workload.order.pace = Some(Pace { deadline, ..pace });
     workload
 }
 
@@ -66,7 +70,8 @@ fn read_strategy(
     problems: &mut Problems,
 ) -> (UpdateConfig, Pace) {
     // The defaults of Kubernetes.
-    let (mut surge, mut missing) = (Amount::Percent(25), Amount::Percent(25));
+    let mut surge = Amount::Percent(25);
+    let mut missing = Amount::Percent(25);
     let mut recreates = false;
     for field in node.map(|node| entries(node, "strategy", problems)).unwrap_or_default() {
         match field.key.as_str() {

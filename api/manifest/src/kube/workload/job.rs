@@ -32,7 +32,8 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 const BACKOFF: u64 = 6;
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
-    let (mut completions, mut parallelism) = (None, 1);
+    let mut completions = None;
+    let mut parallelism = 1;
     let mut backoff = (!workload.meta.is_docker()).then_some(BACKOFF);
 
     for field in entries(spec, "a Job", problems) {

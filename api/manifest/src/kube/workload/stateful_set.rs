@@ -35,7 +35,9 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
     workload.order.members = Some(Members::Ordered);
-    let (mut count, mut selector, mut ready) = (1, None, None);
+    let mut count = 1;
+    let mut selector = None;
+    let mut ready = None;
     for field in entries(spec, "a StatefulSet", problems) {
         let value = &field.value;
         match field.key.as_str() {

@@ -44,7 +44,10 @@ fn a_schedule_that_ends_under_a_service_is_a_finding_until_it_is_declined() {
         [(&[][..], 1, true), (&[], 0, false), (&[("skep.backup", "never")], 1, false)]
     {
         let mut world = Sample::new(&["m1"]);
-        let (kind, source, target, consistency) = (MountKind::Volume, "data".into(), "/v".into(), String::new());
+        let kind = MountKind::Volume;
+        let source = "data".into();
+        let target = "/v".into();
+        let consistency = String::new();
         let mount =
             Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
         world.add_service("db", 0).with(|service| service.spec.task.containers[0].mounts.push(mount));
@@ -94,7 +97,8 @@ fn a_failed_verification_is_a_finding_of_its_own() {
 fn the_managers_state_has_the_same_findings() {
     let mut overview = cluster(1, |history| history.failure = Some(failure("wrong key")));
     let history = overview.volumes.remove(0).backups.clone().unwrap();
-    let (target, schedule) = ("far".into(), "@daily".into());
+    let target = "far".into();
+    let schedule = "@daily".into();
     overview.state_backups = Some(StateBackups { target, schedule, history, ..StateBackups::default() });
     let found = find(&overview, &Outputs::new());
     assert_eq!(found[0].problem, "The backup of the managers' state has failed: wrong key");

@@ -27,11 +27,18 @@ fn web(node: &str, state: TaskState) -> Sample {
 
 /// Ends the newest task now. Returns its replacement.
 fn replace(world: &mut Sample, state: TaskState) -> &mut Task {
-    let (now, old) = (world.now, world.tasks.last_mut().unwrap());
+    let now = world.now;
+    let old = world.tasks.last_mut().unwrap();
     let mut new = old.clone();
-    (old.desired, old.status.state, old.status.at, old.meta.updated_at) = (TaskState::Shutdown, state, now, now);
+    old.desired = TaskState::Shutdown;
+    old.status.state = state;
+    old.status.at = now;
+    old.meta.updated_at = now;
     new.id.0 += 1;
-    (new.status.state, new.status.at, new.meta.created_at, new.meta.updated_at) = (TaskState::Starting, now, now, now);
+    new.status.state = TaskState::Starting;
+    new.status.at = now;
+    new.meta.created_at = now;
+    new.meta.updated_at = now;
     world.tasks.push(new);
     world.tasks.last_mut().unwrap()
 }
@@ -65,7 +72,8 @@ fn the_late_stop_of_a_task_on_a_lost_node_does_not_restart_the_minute() {
 
 #[test]
 fn a_failed_attempt_does_not_restart_the_minute_and_an_update_does() {
-    let (stopped, never_started) = ((TaskState::Shutdown, Some(0), 0), (TaskState::Shutdown, None, 1));
+    let stopped = (TaskState::Shutdown, Some(0), 0);
+    let never_started = (TaskState::Shutdown, None, 1);
     for (end, exit_code, findings) in [(TaskState::Failed, Some(1), 1), stopped, never_started] {
         let mut world = web("w1", TaskState::Starting);
         pass(&mut world, 50);
@@ -80,7 +88,8 @@ fn update(world: &mut Sample, replicas_before: u64) {
     let web = &mut world.services[0];
     let mut spec = web.spec.clone();
     spec.mode = ServiceMode::Replicated { replicas: replicas_before };
-    (web.previous, web.meta.updated_at) = (Some(Box::new(PreviousSpec { spec, spec_version: 0 })), world.now);
+    web.previous = Some(Box::new(PreviousSpec { spec, spec_version: 0 }));
+    web.meta.updated_at = world.now;
 }
 
 #[test]
@@ -166,7 +175,8 @@ fn the_pause_of_a_periodic_service_and_zero_replicas_are_no_fault() {
     let hourly = RestartPolicy { delay: Some(Duration::from_secs(3600)), ..RestartPolicy::default() };
     world.services[0].spec.task.restart = Some(hourly);
     let next = replace(&mut world, TaskState::Complete);
-    (next.desired, next.status.state) = (TaskState::Ready, TaskState::Ready);
+    next.desired = TaskState::Ready;
+    next.status.state = TaskState::Ready;
     world.add_service("idle", 0);
     pass(&mut world, 1800);
     assert_eq!(problems(&world), [""; 0]);
@@ -205,7 +215,8 @@ fn tasks_on_nodes_without_heartbeats_are_named() {
 fn a_global_service_is_named_when_its_nodes_are_down_but_not_when_they_are_drained() {
     let mut world = web("w1", TaskState::Running);
     world.services[0].spec.mode = ServiceMode::Global;
-    (world.tasks[0].slot, world.tasks[0].desired) = (0, TaskState::Shutdown);
+    world.tasks[0].slot = 0;
+    world.tasks[0].desired = TaskState::Shutdown;
     world.node("w1").state = NodeState::Down;
     pass(&mut world, 60);
     assert_eq!(problems(&world), ["web is not running: its tasks are on w1, which is down"]);
@@ -217,10 +228,14 @@ fn a_global_service_is_named_when_its_nodes_are_down_but_not_when_they_are_drain
 fn an_update_of_tasks_without_a_node_does_not_interrupt_the_finding() {
     let mut world = web("w1", TaskState::Pending);
     pass(&mut world, 90);
-    let (now, task) = (world.now, &mut world.tasks[0]);
-    (task.node, task.meta.created_at, task.meta.updated_at) = (None, now, now);
+    let now = world.now;
+    let task = &mut world.tasks[0];
+    task.node = None;
+    task.meta.created_at = now;
+    task.meta.updated_at = now;
     assert_eq!(problems(&world), [""; 0]);
-    let (state, message) = (UpdateState::Updating, String::new());
+    let state = UpdateState::Updating;
+    let message = String::new();
     let status = skep_proto::model::service::UpdateStatus { state, started_at: now, completed_at: None, message };
     world.services[0].update_status = Some(status);
     assert_eq!(problems(&world), ["web is not running: its task is still pending"]);

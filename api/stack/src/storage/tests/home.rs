@@ -41,7 +41,8 @@ fn a_copy_that_is_reported_after_the_apply_changes_no_service() {
 
 #[test]
 fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
-    let (mut site, services) = (Site::new(), ["a: gpus: all, volumes: ['v:/v']", "b: volumes: ['v:/v']"]);
+    let mut site = Site::new();
+    let services = ["a: gpus: all, volumes: ['v:/v']", "b: volumes: ['v:/v']"];
     for node in NODES {
         let allow = skep_proto::labels::ALLOW_LABEL.into();
         site.change_node(node, |node| _ = node.spec.annotations.labels.insert(allow, "device".into()));

@@ -89,7 +89,8 @@ fn a_named_folder_is_imported_once_and_never_over_data() {
 #[test]
 fn an_anonymous_volume_is_copied_on_its_node_unless_an_older_copy_exists() {
     let site = || beside_container(Some("db"), MountSource::Volume("0a".repeat(32), String::new()));
-    let (mut first, mut second) = (site(), site());
+    let mut first = site();
+    let mut second = site();
     first.apply(&["db: volumes: [/db]"], "").unwrap();
     assert_eq!(first.nodes("db"), [id("w1")]);
     second.put_volume("w1", &first.spec("db").mounts().next().unwrap().source.replace("{{.Task.Slot}}", "1"));

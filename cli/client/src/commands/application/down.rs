@@ -45,8 +45,8 @@ pub async fn run(flags: DownFlags, client: &Client) -> anyhow::Result<()> {
     };
     let all = client.get::<Vec<Listed>>(&route).await?.into_iter();
     let (shared, storage): (Vec<_>, Vec<_>) = all.partition(|one| one.is_shared && is_own(&one.storage));
-    let storage = Vec::from_iter(storage.into_iter().map(|one| one.storage));
-    let data = Vec::from_iter(storage.iter().filter(|one| is_own(one)).map(|one| printable(&one.name))).join(", ");
+    let storage: Vec<_> = storage.into_iter().map(|one| one.storage).collect();
+    let data = storage.iter().filter(|one| is_own(one)).map(|one| printable(&one.name)).collect::<Vec<_>>().join(", ");
     if flags.volumes && !flags.yes && !data.is_empty() {
         ensure!(terminal::can_ask(), "this deletes {data} of {name} for good: add --yes");
         ensure!(confirm(&format!("This removes {name}, and deletes {data} for good."))?, "nothing was changed");

@@ -51,7 +51,7 @@ fn text(directory: &Path, flags: &InitFlags) -> anyhow::Result<String> {
             let site = SITES.iter().find(|site| directory.join(site).join("index.html").is_file());
             let site = site.context("this folder has neither a Dockerfile nor an index.html")?;
             ensure!(flags.port.is_none(), "--port is for a Dockerfile: static files are served on port 80");
-            let image = String::from_iter(SITE_IMAGE.lines().map(|line| format!("\n        {line}")));
+            let image: String = SITE_IMAGE.lines().map(|line| format!("\n        {line}")).collect();
             (format!("build:\n      context: {site}\n      dockerfile_inline: |{image}"), 80)
         }
         Err(error) => return Err(error).context("reading Dockerfile"),

@@ -185,11 +185,13 @@ fn read_users() -> anyhow::Result<String> {
 }
 
 fn print(project: &str, listing: &Listing) {
-    let (mut table, mut notes) = (Table::new(&["ENVIRONMENT", "BRANCH", "STATE", "ADDRESS", "ENDS IN"]), Vec::new());
+    let mut table = Table::new(&["ENVIRONMENT", "BRANCH", "STATE", "ADDRESS", "ENDS IN"]);
+    let mut notes = Vec::new();
     let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
     for one in &listing.previews {
         let left = duration(i64::try_from(one.ends_at.0.saturating_sub(now) / 1000).unwrap_or(i64::MAX));
-        let (branch, url) = (one.branch.clone().unwrap_or_default(), one.url.clone().unwrap_or_default());
+        let branch = one.branch.clone().unwrap_or_default();
+        let url = one.url.clone().unwrap_or_default();
         table.row([one.environment.clone(), printable(&branch).into_owned(), one.phase.as_str().to_owned(), url, left]);
         let more = match (&one.branch, one.phase) {
             (Some(_), Phase::Failed) => format!("; `skep stack following {}` says more", one.stack),

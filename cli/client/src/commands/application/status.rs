@@ -43,8 +43,8 @@ pub async fn run(name: &str, client: &Client) -> anyhow::Result<ExitCode> {
     lines.extend(table(name, &services, top.as_ref()).render().lines().map(|line| line.trim_end().to_owned()));
     lines.extend(exposure.iter().flat_map(|own| protection(own, Timestamp(now.as_millisecond().unsigned_abs()))));
     lines.extend(slowest(name, client, now).await);
-    let findings =
-        Vec::from_iter(top.iter().flat_map(|top| &top.findings).filter(|one| concerns(one, name, &services)));
+    let findings: Vec<_> =
+        top.iter().flat_map(|top| &top.findings).filter(|one| concerns(one, name, &services)).collect();
     lines.extend(findings.first().map(|_| String::new()));
     lines.extend(findings.iter().flat_map(|one| doctor::finding(one)));
     lines.iter().for_each(|line| println!("{}", printable(line)));
@@ -63,7 +63,8 @@ async fn slowest(stack: &str, client: &Client, now: jiff::Timestamp) -> Vec<Stri
         Ok(history) => history,
         Err(error) => return vec![String::new(), format!("The slowest pages are not known: {error}")],
     };
-    let (mut table, all) = (Table::new(&["SLOWEST PAGES OF THE LAST HOUR", "SERVICE", "TIME"]), history.slowest());
+    let mut table = Table::new(&["SLOWEST PAGES OF THE LAST HOUR", "SERVICE", "TIME"]);
+    let all = history.slowest();
     for (service, slow) in all.iter().take(SLOWEST) {
         table.row([
             slow.path.clone(),
@@ -90,7 +91,8 @@ fn release(last: &Revision, now: jiff::Timestamp) -> String {
 }
 
 fn table(stack: &str, services: &[Service], top: Option<&Top>) -> Table {
-    let (mut table, mut services) = (Table::new(&["SERVICE", "TASKS", "STATE", "IMAGE"]), Vec::from_iter(services));
+    let mut table = Table::new(&["SERVICE", "TASKS", "STATE", "IMAGE"]);
+    let mut services: Vec<_> = services.into_iter().collect();
     services.sort_by_key(|one| &one.spec.name);
     for one in services {
         let known = top.into_iter().flat_map(|top| &top.services).find(|known| known.name == one.spec.name);
@@ -106,7 +108,7 @@ fn table(stack: &str, services: &[Service], top: Option<&Top>) -> Table {
 
 fn protection(exposure: &Exposure, now: Timestamp) -> Vec<String> {
     let mut table = Table::new(&["DATA", "NODE", "LOST WITH ITS NODE", "LOST WITH ALL NODES"]);
-    let data = Vec::from_iter(exposure.data.iter().filter(|one| !one.is_image));
+    let data: Vec<_> = exposure.data.iter().filter(|one| !one.is_image).collect();
     for one in &data {
         table.row([one.name.clone(), one.node.clone(), one.loss_with_node(now), one.loss_with_cluster(now)]);
     }

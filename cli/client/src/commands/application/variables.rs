@@ -152,9 +152,10 @@ impl ReleaseFlags {
         if change.is_empty() {
             return Ok(());
         }
-        let (stack, options) = (self.stack.for_change(client).await?, ApplyOptions::of_amendment(self.detach));
+        let stack = self.stack.for_change(client).await?;
+        let options = ApplyOptions::of_amendment(self.detach);
         settings::change(&stack, &change, client).await?;
-        let names = Vec::from_iter(change.set.keys().chain(&change.unset).cloned());
+        let names: Vec<_> = change.set.keys().chain(&change.unset).cloned().collect();
         let done =
             format!("{stack}: {} {}", if change.set.is_empty() { "removed" } else { "stored" }, listed(&names, "and"));
         println!("{done}");

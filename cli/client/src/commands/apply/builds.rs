@@ -24,7 +24,8 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
     for (position, service) in stack.parts.services.iter().enumerate() {
         let Some(build) = &service.build else { continue };
         if let Some(missing) = missing_source(build) {
-            let (missing, image) = (missing.display(), image_of(service));
+            let missing = missing.display();
+            let image = image_of(service);
             ensure!(build.has_image, "{}: {missing} to build from does not exist", service.key);
             eprintln!("warning: {}: {missing} does not exist, so nothing is built: {image} runs as it is", service.key);
             continue;
@@ -70,7 +71,8 @@ pub fn keep_apart(stack: &mut Stack) {
 pub fn not_compared(stack: &Stack) -> Option<String> {
     let is_built =
         |service: &&StackService| service.build.as_ref().is_some_and(|build| missing_source(build).is_none());
-    let built = Vec::from_iter(stack.parts.services.iter().filter(is_built).map(|s| s.spec.annotations.name.as_str()));
+    let built: Vec<_> =
+        stack.parts.services.iter().filter(is_built).map(|s| s.spec.annotations.name.as_str()).collect();
     (!built.is_empty()).then(|| {
         format!(
             "builds were not compared: an apply builds {}, and changes those whose sources changed",

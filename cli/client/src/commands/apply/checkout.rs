@@ -45,7 +45,7 @@ pub async fn keep_apart(stack: &mut Stack, production: &str, client: &Client) ->
     let listed: Vec<Listed> = client.get(&format!("/skep/stacks/{}/storage", encode(production))).await?;
     let written =
         stack.parts.services.iter().flat_map(|service| service.spec.mounts()).filter(|mount| !mount.read_only);
-    let written = Vec::from_iter(written.filter_map(|mount| mount.host_path()));
+    let written: Vec<_> = written.filter_map(|mount| mount.host_path()).collect();
     for Listed { storage, .. } in &listed {
         if let StorageKind::NodePath { path, .. } = &storage.kind
             && checkout.paths.values().any(|own| own.absolute == *path && written.contains(&path.as_str()))
@@ -107,9 +107,10 @@ fn join_linked_paths(checkout: &mut Checkout) {
 
 /// What this user cannot read counts as large, because it could not be sent.
 fn is_large(root: &Path) -> bool {
-    let (mut bytes, mut entries) = (0, 0);
+    let mut bytes = 0;
+    let mut entries = 0;
     let mut open: Vec<(PathBuf, std::fs::Metadata)> =
-        Vec::from_iter(std::fs::metadata(root).map(|found| (root.to_owned(), found)));
+        std::fs::metadata(root).map(|found| (root.to_owned(), found)).into_iter().collect();
     while let Some((path, found)) = open.pop() {
         if found.is_dir() {
             let Ok(children) = std::fs::read_dir(&path) else { return true };
@@ -118,7 +119,8 @@ fn is_large(root: &Path) -> bool {
         } else if found.is_file() && found.mode() & 0o004 == 0 && std::fs::File::open(&path).is_err() {
             return true;
         }
-        (bytes, entries) = (bytes + if found.is_file() { found.len() } else { 0 }, entries + 1);
+        bytes = bytes + if found.is_file() { found.len() } else { 0 };
+        entries = entries + 1;
         if bytes > LARGE_BYTES || entries + open.len() > LARGE_ENTRIES {
             return true;
         }
@@ -139,7 +141,8 @@ mod tests {
             std::fs::create_dir_all(project.path().join(folder)).unwrap();
             std::os::unix::fs::symlink(folder, project.path().join(link)).unwrap();
         }
-        let (directory, paths) = (project.path().display().to_string(), ["./current", "./link", "./real"]);
+        let directory = project.path().display().to_string();
+        let paths = ["./current", "./link", "./real"];
         let found = |path: &str| ClientPath { absolute: format!("{directory}{}", &path[1..]), ..ClientPath::default() };
         let relative = paths.map(|path| (path[1..].to_owned(), path.to_owned())).into();
         let mut checkout = Checkout {

@@ -122,7 +122,9 @@ pub async fn until_idle(client: &Client, stack: &str, is_quiet: bool) -> anyhow:
 pub async fn until_ended(client: &Client, stack: &str, apply: u64, is_quiet: bool) -> anyhow::Result<Vec<String>> {
     let bar = if is_quiet { ProgressBar::hidden() } else { ProgressBar::new(1) };
     bar.set_style(ProgressStyle::with_template("[{bar:30}] {pos}/{len} steps").expect("the template is ours"));
-    let (mut answered, mut moved, mut pending) = (Instant::now(), Instant::now(), usize::MAX);
+    let mut answered = Instant::now();
+    let mut moved = Instant::now();
+    let mut pending = usize::MAX;
     loop {
         // The daemon holds each request for a moment.
         let progress = match get::<Option<Progress>>(client, &path(stack, &format!("progress?apply={apply}"))).await {
@@ -140,7 +142,8 @@ pub async fn until_ended(client: &Client, stack: &str, apply: u64, is_quiet: boo
         }
         answered = Instant::now();
         if progress.pending != pending {
-            (moved, pending) = (answered, progress.pending);
+            moved = answered;
+            pending = progress.pending;
         } else if moved.elapsed() > STALL_TIMEOUT {
             bail!("the apply is stuck with {pending} of {} steps left: see the log of the leader", progress.steps);
         }

@@ -46,7 +46,8 @@ async fn propose(order: Order, client: &Client) -> anyhow::Result<()> {
     let Order { stack: name, environment, commit, files, no_build, flags, is_requested, vault, held } = order;
     let mut inputs =
         InputFlags::of_repository((&name, &environment), files.into_iter().map(PathBuf::from).collect(), vault);
-    (inputs.import, inputs.pull) = (flags.import, flags.pull);
+    inputs.import = flags.import;
+    inputs.pull = flags.pull;
     let how = How::of_flags(flags.force, flags.prune, flags.no_prune);
     let (mut stack, last) = super::read(&inputs, client, how, Reading::ForApply { is_quiet: true }).await?;
     report(Report::Warnings(stack.warnings.clone()));
@@ -92,7 +93,7 @@ async fn propose(order: Order, client: &Client) -> anyhow::Result<()> {
 
 /// See [`Deployment::result`](skep_proto::model::follow::Deployment::result). `planned` has listed the mounted files.
 fn result(given: &Request, planned: &Request, images: &Images, pulled: &[String]) -> Digest {
-    let mounted = BTreeMap::from_iter(planned.offers.paths.iter().map(|(path, offer)| (path, &offer.id)));
+    let mounted: BTreeMap<_, _> = planned.offers.paths.iter().map(|(path, offer)| (path, &offer.id)).collect();
     let mut wanted = Wanted { sources: None, ..given.wanted.clone() };
     // These two depend on flags, which are given once.
     wanted.directives.pulls.clear();
@@ -115,7 +116,10 @@ fn record(answer: &Answer) -> anyhow::Result<()> {
     report(Report::Warnings(answer.warnings.iter().cloned().chain(kept).chain(changed).collect()));
     let Some(accepted) = &answer.accepted else {
         let lines = answer.refusals.iter().map(|refusal| refusal.message.as_str()).chain(["nothing was changed"]);
-        bail!(Failure::new(answer.cause.clone().unwrap_or(Cause::Refused), Vec::from_iter(lines).join("\n")));
+        bail!(Failure::new(
+            answer.cause.clone().unwrap_or(Cause::Refused),
+            lines.into_iter().collect::<Vec<_>>().join("\n")
+        ));
     };
     report(Report::Accepted { apply: accepted.release, revision: accepted.revision });
     Ok(())

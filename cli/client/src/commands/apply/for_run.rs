@@ -84,7 +84,8 @@ pub async fn prepare(client: &Client, key: &str, environment: &project::Environm
     let key = project::key_in(&stack, key);
     let name = service_name(&stack, key);
     let mut inputs = InputFlags::of_directory(environment.clone());
-    (inputs.service, inputs.profile) = (vec![key.to_owned()], vec!["*".to_owned()]);
+    inputs.service = vec![key.to_owned()];
+    inputs.profile = vec!["*".to_owned()];
     // It may be the name or the id of another service.
     let lacks_it = |files: skep_manifest::Stack| files.parts.services.iter().all(|one| one.key != key);
     if project::service(client, key).await?.is_some() || inputs.gather()?.open().read(&[]).is_ok_and(lacks_it) {
@@ -137,7 +138,8 @@ async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &st
         let own = &spec.annotations.name;
         if own == name {
             ensure!(matches!(spec.mode, ServiceMode::Replicated { .. }), "{key} is a job or global: apply it first");
-            (spec.mode, spec.task.pre_deploy) = (IDLE, Vec::new());
+            spec.mode = IDLE;
+            spec.task.pre_deploy = Vec::new();
         } else if project::service(client, own).await?.is_some() {
             present.push(own.clone());
         }

@@ -65,7 +65,7 @@ pub fn about_owners(wanted: &Wanted, service: &str, log: &[String]) -> Option<St
     let is_refusal = |line: &String| line.to_lowercase().contains("permission denied") || line.contains("EACCES");
     let relative = &wanted.checkout.as_ref()?.services.get(service)?.relative;
     let mounts = wanted.services.get(service)?.mounts().filter(|mount| !mount.read_only);
-    let paths = Vec::from_iter(mounts.filter_map(|mount| Some((&mount.target, relative.get(&mount.target)?))));
+    let paths: Vec<_> = mounts.filter_map(|mount| Some((&mount.target, relative.get(&mount.target)?))).collect();
     let refusal = log.iter().rfind(|line| is_refusal(line))?;
     let (_, path) = paths.iter().find(|(target, _)| refusal.contains(*target)).or(paths.first())?;
     Some(format!("\n  if its user may not write to {path}: skep stack files chown -R UID:GID {}", quote(path)))

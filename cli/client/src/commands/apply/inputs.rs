@@ -114,7 +114,8 @@ impl InputFiles {
 
     /// Adds what the cluster has for the stack. `last` are the files of its last release, whose `.env` a clone lacks.
     pub fn complete(&mut self, Values { variables, domain }: Values, last: Option<&Sources>) {
-        (self.options.stored, self.options.domain) = (variables, domain);
+        self.options.stored = variables;
+        self.options.domain = domain;
         let path = self.options.dotenv();
         let is_missing =
             self.options.env_files.is_none() && self.disk.vault.is_none() && path.symlink_metadata().is_err();
@@ -146,7 +147,8 @@ pub fn reading_error(problems: &Problems) -> anyhow::Error {
 /// # Errors
 /// When a file cannot be read, or has mistakes.
 pub fn read_variables(paths: &[PathBuf]) -> anyhow::Result<BTreeMap<String, String>> {
-    let (mut variables, mut problems) = (BTreeMap::new(), Problems::new());
+    let mut variables = BTreeMap::new();
+    let mut problems = Problems::new();
     for path in paths {
         let file = EnvFile { path, is_raw: false, named_at: Default::default() };
         let read = file.read(&RealDisk::default(), &environment(), &mut variables, &mut problems);
@@ -168,7 +170,8 @@ impl InputFlags {
             Some(project) if !environment.is_empty() => (project, Some(environment.to_owned())),
             Some(_) | None => (stack, None),
         };
-        let (stack, environment) = (Some(stack.to_owned()), EnvironmentFlag { environment });
+        let stack = Some(stack.to_owned());
+        let environment = EnvironmentFlag { environment };
         Self { file, stack, environment, vault: Some(vault), ..Self::default() }
     }
 
@@ -194,7 +197,8 @@ impl InputFlags {
 
     /// `compose.staging.yaml` beside the first file.
     fn own_file(&self, files: &[PathBuf]) -> Option<PathBuf> {
-        let (environment, first) = (self.environment.own()?, files.first()?);
+        let environment = self.environment.own()?;
+        let first = files.first()?;
         let directory = if first.is_dir() { first } else { first.parent()? };
         compose_file(directory, &format!(".{}", environment.suffix()))
     }
@@ -231,7 +235,9 @@ impl InputFlags {
     /// When a file cannot be read, or a limit is exceeded.
     pub fn gather(&self) -> anyhow::Result<InputFiles> {
         let here = std::env::current_dir().context("finding the current directory")?;
-        let (mut inputs, mut bytes, mut directories) = (Vec::new(), 0, Vec::new());
+        let mut inputs = Vec::new();
+        let mut bytes = 0;
+        let mut directories = Vec::new();
         for file in self.all()? {
             let is_directory = file.is_dir();
             if is_directory {

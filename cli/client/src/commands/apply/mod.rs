@@ -239,7 +239,8 @@ async fn read(
     reading: Reading,
 ) -> anyhow::Result<(Stack, Option<Revision>)> {
     let mut given = inputs.gather()?;
-    let (mut last, mut notes) = (Ok(None), Vec::new());
+    let mut last = Ok(None);
+    let mut notes = Vec::new();
     if let Some(name) = Some(given.open()).filter(|opened| opened.is_named).map(|opened| opened.name) {
         if inputs.environment.is_preview() {
             let is_own = given.production(&name).as_deref() == skep_proto::model::stack::previews::project_of(&name);
@@ -339,7 +340,7 @@ pub async fn apply(
     let can_ask = flags.output == Output::Text && crate::terminal::can_ask();
     if can_ask && may_allow(&answer)? {
         for (node, words) in &answer.allowances.nodes {
-            super::node::policy(client, node, &Vec::from_iter(words.clone()), &[]).await?;
+            super::node::policy(client, node, &words.clone().into_iter().collect::<Vec<_>>(), &[]).await?;
         }
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
@@ -415,7 +416,7 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
     if refusals.is_empty() || allowances.refusals < refusals.len() {
         return Ok(false);
     }
-    let lines = Vec::from_iter(refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)));
+    let lines: Vec<_> = refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)).collect();
     super::confirm(&format!(
         "{}\nskep can run that command now. The allowance then holds for all services on that node.",
         lines.join("\n")
@@ -434,7 +435,7 @@ fn may_drop(hosts: &[String], can_ask: bool) -> anyhow::Result<()> {
 }
 
 fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {
-    let lines = Vec::from_iter(losses.iter().map(|loss| skep_proto::text::printable(&loss.text)));
+    let lines: Vec<_> = losses.iter().map(|loss| skep_proto::text::printable(&loss.text)).collect();
     super::confirm(&format!("This apply loses data or settings:\n  {}", lines.join("\n  ")))
 }
 

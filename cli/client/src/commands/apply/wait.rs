@@ -68,8 +68,10 @@ pub async fn wait(
     show: Show,
 ) -> anyhow::Result<()> {
     let stack = &wanted.name;
-    let (mut progress, mut logs) = (Progress::new(show), FailureLogs::default());
-    let (start, mut was_serving) = (Instant::now(), false);
+    let mut progress = Progress::new(show);
+    let mut logs = FailureLogs::default();
+    let start = Instant::now();
+    let mut was_serving = false;
     let mut answered = start;
     loop {
         let began = Instant::now();
@@ -123,7 +125,7 @@ pub async fn wait(
                 }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
                 let advice = hints::about_owners(wanted, &failure.service, &report.lines).unwrap_or_default() + &advice;
-                let undo = String::from_iter(failure.outcome(stack).iter().map(|line| format!("\n{line}")));
+                let undo: String = failure.outcome(stack).iter().map(|line| format!("\n{line}")).collect();
                 bail!("{failure}{report}{advice}{undo}");
             }
         }

@@ -30,7 +30,9 @@ pub async fn follow(
     iidfile: Option<&Path>,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<Outcome> {
-    let (mut id, mut failure, mut facts) = (String::new(), None, Vec::new());
+    let mut id = String::new();
+    let mut failure = None;
+    let mut facts = Vec::new();
     let take = |line: &[u8]| {
         let Progress { stream, aux, error, error_detail, .. } = parse(line)?;
         facts.extend(serde_json::from_slice(line).map(|LineWithFact { skep }| skep));

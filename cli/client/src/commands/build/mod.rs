@@ -135,7 +135,8 @@ pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Se
     let config = credentials::header_for_all()?;
     let headers =
         [("X-Registry-Config", &config[..]), ("Content-Type", "application/x-tar"), ("Transfer-Encoding", "chunked")];
-    let headers = Vec::from_iter(headers.into_iter().chain(flags.stack.as_deref().map(|stack| (STACK_HEADER, stack))));
+    let headers: Vec<_> =
+        headers.into_iter().chain(flags.stack.as_deref().map(|stack| (STACK_HEADER, stack))).collect();
     let answer = client.open(Method::POST, &format!("/build?{}", query.join("&")), &headers, body).await?;
     follow::follow(answer, flags.iidfile.as_deref(), out).await
 }

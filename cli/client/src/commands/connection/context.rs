@@ -54,7 +54,8 @@ pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {
 
 /// The command that makes a context of one or more managers.
 pub fn create_command(name: &str, hosts: &[String]) -> String {
-    let (first, all) = (format!("host={}", hosts[0]), format!("{MANAGERS} {}", hosts.join(" ")));
+    let first = format!("host={}", hosts[0]);
+    let all = format!("{MANAGERS} {}", hosts.join(" "));
     format!("docker context create {name} --docker {} --description {}", quote(&first), quote(&all))
 }
 

@@ -50,7 +50,10 @@ pub async fn run(flags: CopyFlags, client: &Client) -> anyhow::Result<()> {
         (from, Side::Container { name, path }) => to_container(client, &flags, &name, path, from).await?,
         _ => bail!("must specify at least one container source"),
     };
-    if let Some(bytes) = copied.filter(|_| !flags.quiet && std::io::stdout().is_terminal()) {
+    if let Some(bytes) = copied
+        && !flags.quiet
+        && std::io::stdout().is_terminal()
+    {
         eprintln!("Successfully copied {} to {}", size(bytes), flags.destination);
     }
     Ok(())
@@ -125,7 +128,8 @@ pub async fn download(
     // Entries begin with the name of the file, unless that is no name.
     let strip = usize::from(!matches!(found.name.as_str(), "." | "/"));
     let target = if matches!(name.as_str(), "." | "/") { Vec::new() } else { name.into_bytes() };
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     let is_content = !target.is_empty();
     let options = Extract { target, owner: Some((uid, gid)), keep_kinds: true, strip, is_content };
     ensure!(Path::new(&dir).is_dir(), "{dir} is no directory");
@@ -202,7 +206,8 @@ fn stream(chunks: archive::Download) -> Body {
 
 /// The source on this machine, and the name that it has in the archive.
 pub fn local_source(from: &str, follow: bool) -> anyhow::Result<(Node, String)> {
-    let (root, absolute) = (root()?, absolute(from)?);
+    let root = root()?;
+    let absolute = absolute(from)?;
     let resolve = if follow { archive::resolve } else { archive::resolve_parent };
     let place = resolve(&root, absolute.as_bytes()).with_context(|| from.to_owned())?;
     let node = place.node.with_context(|| format!("lstat {absolute}: no such file or directory"))?;

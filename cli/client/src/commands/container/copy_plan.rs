@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_source_goes_into_an_existing_directory_or_takes_the_destinations_name() {
-        let (file, dir) = (Source { name: "f", is_dir: false }, Source { name: "d", is_dir: true });
+        let file = Source { name: "f", is_dir: false };
+        let dir = Source { name: "d", is_dir: true };
         let content = Source { name: ".", is_dir: true };
         let plan = |source, path, is_dir| {
             plan(source, Destination { path, is_dir })

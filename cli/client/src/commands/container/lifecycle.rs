@@ -109,7 +109,8 @@ pub async fn stop(flags: StopFlags, verb: &str, client: &Client) -> anyhow::Resu
 
 pub async fn restart(flags: RestartFlags, client: &Client) -> anyhow::Result<()> {
     let RestartFlags { how, environment, names } = flags;
-    let (mut services, mut containers) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut containers = Vec::new();
     if names.is_empty() {
         services = application::running_services(client, &project::of_directory(&environment)?).await?;
     }
@@ -138,7 +139,8 @@ pub async fn kill(flags: KillFlags, client: &Client) -> anyhow::Result<()> {
 /// With `-f`, a missing container is reported, but is no failure, as with Docker's client.
 pub async fn rm(flags: RmFlags, client: &Client) -> anyhow::Result<()> {
     each(&flags.containers, async |name| {
-        let (force, volumes) = (u8::from(flags.force), u8::from(flags.volumes));
+        let force = u8::from(flags.force);
+        let volumes = u8::from(flags.volumes);
         // A link is named by two parts of the path.
         let parts: Vec<String> = name.trim_matches('/').splitn(2, '/').map(encode).collect();
         let link = u8::from(flags.link);

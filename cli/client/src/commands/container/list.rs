@@ -54,7 +54,9 @@ pub async fn list(command: PsCommand, client: &Client) -> anyhow::Result<()> {
     let containers: Vec<ContainerSummary> = client.get(&path).await?;
     let now = Timestamp::now().as_second();
     let mut headings = vec!["CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"];
-    headings.extend(command.size.then_some("SIZE"));
+    if command.size {
+        headings.push("SIZE");
+    }
     let mut table = Table::new(&headings);
     for container in &containers {
         let row = Row::new(container, command.no_trunc, now);

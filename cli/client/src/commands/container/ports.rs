@@ -39,7 +39,8 @@ pub fn publish(bindings: &mut BTreeMap<String, Option<Vec<PortBinding>>>, text: 
 /// Parses `80` or `80-90`.
 fn range(text: &str) -> anyhow::Result<(u16, u16)> {
     let (low, high) = text.split_once('-').unwrap_or((text, text));
-    let (low, high): (u16, u16) = (low.parse()?, high.parse()?);
+    let low: u16 = low.parse()?;
+    let high: u16 = high.parse()?;
     ensure!(0 < low && low <= high, "invalid range specified for port: {text}");
     Ok((low, high))
 }

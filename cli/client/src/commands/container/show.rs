@@ -50,7 +50,7 @@ pub async fn port(flags: PortFlags, client: &Client) -> anyhow::Result<()> {
             shown = true;
         }
     }
-    if let Some(port) = wanted.filter(|_| !shown) {
+    if !shown && let Some(port) = wanted {
         bail!("no public port '{port}' published for {}", flags.container);
     }
     Ok(())

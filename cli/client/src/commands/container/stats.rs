@@ -61,7 +61,8 @@ pub async fn run(flags: StatsFlags, client: &Client) -> anyhow::Result<()> {
     }
     let mut watchers = Watchers::default();
     watchers.follow(&names, client);
-    let (mut refresh, mut search) = (tokio::time::interval(REFRESH), tokio::time::interval(SEARCH));
+    let mut refresh = tokio::time::interval(REFRESH);
+    let mut search = tokio::time::interval(SEARCH);
     loop {
         tokio::select! {
             _ = refresh.tick() => {
@@ -116,7 +117,9 @@ impl Watchers {
                 continue;
             }
             let latest: Arc<Mutex<Option<Arc<Stats>>>> = Arc::default();
-            let (client, path, shown) = (client.clone(), format!("/containers/{}/stats", encode(name)), latest.clone());
+            let client = client.clone();
+            let path = format!("/containers/{}/stats", encode(name));
+            let shown = latest.clone();
             let task = self.tasks.spawn(async move {
                 let put = |answer| *shown.lock() = Some(Arc::new(answer));
                 // An error means that the container or the daemon has gone, which the table shows.
@@ -158,7 +161,8 @@ fn render(answers: &[Arc<Stats>], flags: &StatsFlags, format: Option<&Format>) -
 
 /// Fields for formats, by Docker's names (docker/cli `container/formatter_stats.go`).
 fn fields(stats: &Stats, whole: bool) -> Value {
-    let (used, limit) = (memory(&stats.memory_stats), stats.memory_stats.limit);
+    let used = memory(&stats.memory_stats);
+    let limit = stats.memory_stats.limit;
     let received = stats.networks.values().map(|network| network.rx_bytes).sum();
     let sent = stats.networks.values().map(|network| network.tx_bytes).sum();
     let bytes = |letter: char| -> u64 {
@@ -191,7 +195,8 @@ fn percent(part: u64, whole: u64) -> f64 {
 
 /// 100 % is one CPU.
 fn cpu_percent(stats: &Stats) -> f64 {
-    let (now, before) = (&stats.cpu_stats, &stats.precpu_stats);
+    let now = &stats.cpu_stats;
+    let before = &stats.precpu_stats;
     let used = now.cpu_usage.total_usage.saturating_sub(before.cpu_usage.total_usage);
     percent(used * u64::from(now.online_cpus.max(1)), now.system_cpu_usage.saturating_sub(before.system_cpu_usage))
 }

@@ -117,7 +117,8 @@ pub async fn watch(stack: &str, client: &Client) -> anyhow::Result<()> {
             println!("{verb} {}", printable(&show::commit(&last)));
             return Ok(());
         };
-        let (mut change, mut flags) = (SettingsChange::default(), last.flags.clone().unwrap_or_default());
+        let mut change = SettingsChange::default();
+        let mut flags = last.flags.clone().unwrap_or_default();
         let agrees =
             |to: &str| if crate::terminal::can_ask() { confirm(&format!("{failure}\n{to}")) } else { Ok(false) };
         match &last.cause {
@@ -142,7 +143,8 @@ pub async fn watch(stack: &str, client: &Client) -> anyhow::Result<()> {
 }
 
 async fn until_ended(stack: &str, client: &Client) -> anyhow::Result<Deployment> {
-    let (mut answered, mut printed) = (Instant::now(), None);
+    let mut answered = Instant::now();
+    let mut printed = None;
     let mut print = |one: &Deployment| {
         if printed.replace(one.number) != Some(one.number) {
             one.plan.lines().for_each(|line| println!("{line}"));

@@ -42,7 +42,8 @@ pub struct RightFlags {
 }
 
 pub async fn variables(flags: VariableFlags, client: &Client) -> anyhow::Result<()> {
-    let (variables, unset) = (of_files(&flags.env_file)?, flags.unset.into_iter().collect());
+    let variables = of_files(&flags.env_file)?;
+    let unset = flags.unset.into_iter().collect();
     let mut change = SettingsChange { variables, unset, ..SettingsChange::default() };
     change.set = of_arguments(&flags.set)?;
     changed(&flags.stack, &change, client).await?.variables.iter().for_each(|name| println!("{name}"));

@@ -28,7 +28,7 @@ pub fn one(one: &Following) {
         ("Builds", if one.no_build { "none" } else { "" }.to_owned()),
         ("Interval", interval.unwrap_or_else(|| "none, only the webhook".to_owned())),
         ("Rights", limit.to_owned()),
-        ("Approved", Vec::from_iter(one.rights.iter().map(ToString::to_string)).join(", ")),
+        ("Approved", one.rights.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         ("Variables", one.variables.join(", ")),
         ("Deploy key", one.deploy_key.clone().unwrap_or_default()),
         ("Server keys", one.known_hosts.clone()),

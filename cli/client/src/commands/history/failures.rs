@@ -48,7 +48,7 @@ pub async fn run(subject: Subject, flags: FailureFlags, client: &Client) -> anyh
     } else {
         let failures = if flags.all { found.failures } else { first_and_last(found.failures) };
         let is_terminal = std::io::stdout().is_terminal();
-        print!("{}", Vec::from_iter(failures.iter().map(|failure| show(failure, is_terminal))).join("\n"));
+        print!("{}", failures.iter().map(|failure| show(failure, is_terminal)).collect::<Vec<_>>().join("\n"));
     }
     gaps.check()
 }
@@ -58,7 +58,7 @@ fn first_and_last(mut failures: Vec<Failure>) -> Vec<Failure> {
     let mut kinds = BTreeMap::<_, Vec<usize>>::new();
     failures.iter().enumerate().for_each(|(at, failure)| kinds.entry(failure.kind()).or_default().push(at));
     let mut is_shown = vec![true; failures.len()];
-    for kind in Vec::from_iter(kinds.into_values()) {
+    for kind in kinds.into_values().collect::<Vec<_>>() {
         let [first, between @ .., _] = &kind[..] else { continue };
         for &at in between {
             failures[*first].repeats = failures[*first].repeats.saturating_add(failures[at].repeats).saturating_add(1);
@@ -69,12 +69,17 @@ fn first_and_last(mut failures: Vec<Failure>) -> Vec<Failure> {
 }
 
 fn show(failure: &Failure, is_terminal: bool) -> String {
-    let (Failure { origin, at, is_restart, lines, repeats, .. }, cause) = (failure, failure.cause());
+    let Failure { origin, at, is_restart, lines, repeats, .. } = failure;
+    let cause = failure.cause();
     let mut text = format!("{} {}: {}\n", local_time(at.0), label(origin), printable(&cause));
     let mut facts = vec![format!("image {}", printable(without_digest(&origin.image)))];
     facts.push(format!("version {}", origin.version));
-    facts.extend((*is_restart && failure.exit_code.is_some()).then(|| "restarted in place".to_owned()));
-    facts.extend((*repeats > 0).then(|| format!("{repeats} more like it are not listed")));
+    if *is_restart && failure.exit_code.is_some() {
+        facts.push("restarted in place".to_owned());
+    }
+    if *repeats > 0 {
+        facts.push(format!("{repeats} more like it are not listed"));
+    }
     let _ = writeln!(text, "    {}", facts.join(", "));
     for line in failure.health_output.lines() {
         let _ = writeln!(text, "    health check: {}", printable(line));
@@ -106,7 +111,7 @@ mod tests {
             repeats: 0,
         };
         let shown = first_and_last((0..5).map(failure).collect());
-        assert_eq!(Vec::from_iter(shown.iter().map(|one| (one.at.0, one.repeats))), [(0, 3), (4, 0)]);
+        assert_eq!(shown.iter().map(|one| (one.at.0, one.repeats)).collect::<Vec<_>>(), [(0, 3), (4, 0)]);
         let expected = "web.0.@: out of memory (exit code 137)\n    image web:1, version 7, 3 more like it are not listed\n    \
                         | loading\\u{1b}[2J\n";
         assert_eq!(show(&shown[0], true).split_once(' ').unwrap().1, expected);

@@ -25,7 +25,8 @@ pub struct LoadFlags {
 pub async fn run(subject: Subject, flags: LoadFlags, client: &Client) -> anyhow::Result<()> {
     let step = parse_typed_duration(&flags.step).map(|step| step.as_secs()).filter(|seconds| *seconds > 0);
     let step = step.with_context(|| format!("--step {}: write a multiple of 5m, like 1h or 1d", flags.step))?;
-    let (times, (selected, exists)) = (flags.times.query()?, subject.find(client).await?);
+    let times = flags.times.query()?;
+    let (selected, exists) = subject.find(client).await?;
     let found: LoadHistory = get(client, &format!("/skep/load?{selected}&{times}&step={step}")).await?;
     let mut gaps = Gaps::default();
     gaps.report(&found.missing);
@@ -39,7 +40,8 @@ pub async fn run(subject: Subject, flags: LoadFlags, client: &Client) -> anyhow:
     let mut table = Table::new(&["SERVICE", "FROM", "CPU", "MEMORY", "LARGEST CONTAINER"]);
     for (service, series) in &found.services {
         for (at, load) in series {
-            let (from, cpu) = (local_time(at.saturating_mul(1000)), format!("{}.{}%", load.cpu / 10, load.cpu % 10));
+            let from = local_time(at.saturating_mul(1000));
+            let cpu = format!("{}.{}%", load.cpu / 10, load.cpu % 10);
             table.row([service.clone(), from, cpu, binary_size(load.memory), binary_size(load.peak_memory)]);
         }
     }

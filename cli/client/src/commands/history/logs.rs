@@ -81,12 +81,15 @@ pub async fn print(client: &Client, search: &Search, style: &Style<'_>) -> anyho
     let (subject, exists) = search.subject.find(client).await?;
     let path = format!("/skep/logs?{subject}&{query}&follow={}", search.follow && exists);
     let answer = client.open(Method::GET, &path, &[], whole(Bytes::new())).await?;
-    let (mut gaps, mut is_complete, mut has_lines) = (Gaps::default(), false, false);
+    let mut gaps = Gaps::default();
+    let mut is_complete = false;
+    let mut has_lines = false;
     let printed = for_each_line(answer, |line| {
         let batch: LogBatch = serde_json::from_slice(line).context("the daemon sent invalid lines")?;
         ensure!(batch.is_valid(), "the daemon sent a line without its origin");
         gaps.report(&batch.missing);
-        (is_complete, has_lines) = (is_complete || batch.is_caught_up, has_lines || !batch.lines.is_empty());
+        is_complete = is_complete || batch.is_caught_up;
+        has_lines = has_lines || !batch.lines.is_empty();
         Ok(write(&batch, style).map_err(broken_pipe::mark)?)
     });
     printed.await?;
@@ -113,7 +116,9 @@ fn write(batch: &LogBatch, style: &Style<'_>) -> std::io::Result<()> {
                 false => text.extend_from_slice(&line.bytes()),
             }
             // The next line may be of another task.
-            text.extend((label.is_some() && !line.text.ends_with('\n')).then_some(b'\n'));
+            if label.is_some() && !line.text.ends_with('\n') {
+                text.push(b'\n');
+            }
         }
         to.write_all(&text)?;
         to.flush()?;
@@ -124,14 +129,16 @@ fn write(batch: &LogBatch, style: &Style<'_>) -> std::io::Result<()> {
 /// Keeps tabs and colours, which end with the line. Other control characters are written as escapes.
 pub fn for_terminal(line: &str) -> String {
     let (mut rest, end) = line.strip_suffix('\n').map_or((line, ""), |text| (text.trim_end_matches('\r'), "\n"));
-    let (mut shown, mut reset) = (String::with_capacity(line.len()), "");
+    let mut shown = String::with_capacity(line.len());
+    let mut reset = "";
     while let Some(next) = rest.chars().next() {
         // Select Graphic Rendition (ECMA-48, 8.3.117).
         let after =
             rest.strip_prefix("\x1b[").map(|codes| codes.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';'));
         if let Some(after) = after.and_then(|after| after.strip_prefix('m')) {
             shown.push_str(&rest[..rest.len() - after.len()]);
-            (rest, reset) = (after, "\x1b[0m");
+            rest = after;
+            reset = "\x1b[0m";
             continue;
         }
         match next != '\t' && is_unprintable(next) {

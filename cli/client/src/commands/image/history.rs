@@ -44,7 +44,8 @@ pub async fn run(flags: HistoryFlags, client: &Client) -> anyhow::Result<()> {
     let created = if flags.human { "CREATED" } else { "CREATED AT" };
     let mut table = Table::new(&["IMAGE", created, "CREATED BY", "SIZE", "COMMENT"]);
     for step in &steps {
-        let (at, bytes) = (step.created, step.size);
+        let at = step.created;
+        let bytes = step.size;
         let id = short_id(&step.id, flags.no_trunc);
         if flags.quiet {
             println!("{id}");

@@ -202,7 +202,8 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let format = flags.format.as_deref().map(Format::parse).transpose()?;
     if flags.cluster {
         let repository = flags.repository.as_deref();
-        let (has_long_ids, only_ids) = (flags.no_trunc, flags.quiet);
+        let has_long_ids = flags.no_trunc;
+        let only_ids = flags.quiet;
         return places::list(client, places::Show { repository, format, has_long_ids, only_ids }).await;
     }
     let mut wanted = filter_pairs(&flags.filter)?;
@@ -243,7 +244,8 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
 
 /// Repository, tag and digest for each name of an image.
 fn names_of(image: &ImageSummary) -> Vec<(String, String, String)> {
-    let (tagged, digests) = (&image.repo_tags, &image.repo_digests);
+    let tagged = &image.repo_tags;
+    let digests = &image.repo_digests;
     let digest_of = |repository: &str| {
         let found = digests.iter().filter_map(|d| d.split_once('@')).find(|(name, _)| *name == repository);
         found.map_or("<none>".to_owned(), |(_, digest)| digest.to_owned())

@@ -29,7 +29,10 @@ pub async fn list(client: &Client, show: Show<'_>) -> anyhow::Result<()> {
         }
         let or_none = |text: &str| if text.is_empty() { "<none>".to_owned() } else { text.to_owned() };
         let id = if show.has_long_ids { id } else { short_id(&id, false) };
-        let (repository, tag, size, nodes) = (or_none(repository), or_none(tag), size(bytes), nodes.join(","));
+        let repository = or_none(repository);
+        let tag = or_none(tag);
+        let size = size(bytes);
+        let nodes = nodes.join(",");
         if show.only_ids {
             println!("{id}");
         } else if let Some(format) = &show.format {

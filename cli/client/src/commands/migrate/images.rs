@@ -33,7 +33,8 @@ pub async fn plan(docker: &Client, client: &Client, containers: &[Value]) -> any
         }
         let theirs = inspect(docker, &id).await?.unwrap_or_default();
         let mut here = inspect(client, &id).await?.filter(|ours| is_same(ours, &theirs)).map(|_| id.clone());
-        let (mut missing, mut taken) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut taken = Vec::new();
         for tag in &tags {
             match inspect(client, tag).await? {
                 None => missing.push(tag.clone()),

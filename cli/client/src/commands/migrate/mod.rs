@@ -72,7 +72,8 @@ async fn from_docker(flags: DockerFlags, client: &Client) -> anyhow::Result<()> 
     ensure!(client.is_local(), "images and volumes are copied between folders: run this on the host, on skep's socket");
     ensure!(rustix::process::geteuid().is_root(), "files of volumes are copied with their owners: run this as root");
     let docker = connect(Endpoint::Unix(flags.socket.clone())).await?;
-    let (theirs, ours): (Value, Value) = (docker.get("/info").await?, client.get("/info").await?);
+    let theirs: Value = docker.get("/info").await?;
+    let ours: Value = client.get("/info").await?;
     ensure!(
         theirs["DockerRootDir"] != ours["DockerRootDir"],
         "{} is served by skep itself, not by Docker: name Docker's with --socket",
@@ -132,7 +133,8 @@ async fn plan(docker: &Client, client: &Client) -> anyhow::Result<Vec<Item>> {
 async fn take(items: Vec<Item>, docker: &Client, client: &Client) -> anyhow::Result<()> {
     let mut left: Vec<String> = Vec::new();
     let mut failed_volumes: Vec<String> = Vec::new();
-    let (mut created, mut late) = (Vec::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut late = Vec::new();
     for Item { kind, name, about, work } in items {
         let result = match work {
             Work::Image(image) => image.take(docker, client).await,

@@ -23,7 +23,8 @@ const HOST_PATHS: &str = "its host paths are on this node, and skep does not mov
 pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> anyhow::Result<()> {
     let name = printable(&node.description.hostname);
     let query = format!("/tasks?filters={}", filters(&[("node", [node.id.clone()])]));
-    let (mut last_reported, mut shown) = (usize::MAX, Shown::default());
+    let mut last_reported = usize::MAX;
+    let mut shown = Shown::default();
     let mut reported_budgets = BTreeSet::new();
     loop {
         // Such a node reports no end of a task, and sends no volume.

@@ -174,7 +174,9 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             let mut found = get(client, &node).await?;
             found.spec.availability = "drain".into();
             found.spec.labels.remove(LEAVE_VOLUMES_LABEL);
-            found.spec.labels.extend(leave_volumes.then(|| (LEAVE_VOLUMES_LABEL.to_owned(), "true".to_owned())));
+            if leave_volumes {
+                found.spec.labels.push((LEAVE_VOLUMES_LABEL.to_owned(), "true".to_owned()));
+            }
             put(client, &found, &found.spec).await?;
             if wait {
                 drain::wait_until_empty(client, &found, leave_volumes).await?;

@@ -23,7 +23,8 @@ const POLL: Duration = Duration::from_millis(200);
 /// Each step can be repeated, so an interrupted command is run again.
 pub async fn run(client: &Client, node: &str, force: bool) -> anyhow::Result<()> {
     let found = get(client, node).await?;
-    let (id, name) = (&found.id, printable(&found.description.hostname));
+    let id = &found.id;
+    let name = printable(&found.description.hostname);
     ensure!(found.status.state != "down", "{name} is down, so nothing can be moved: `skep node rm --force {name}`");
     let is_own = client.get::<SystemInfo>("/info").await?.swarm.node_id == *id;
     ensure!(!is_own, "you are connected to {name} itself: run this against another manager, with --host");
@@ -37,7 +38,7 @@ pub async fn run(client: &Client, node: &str, force: bool) -> anyhow::Result<()>
     let mut left = moves::copies(client).await?;
     left.retain(|copy| copy.node == found.description.hostname && copy.state == CopyState::Current);
     if !left.is_empty() {
-        let names = listed(&Vec::from_iter(left.into_iter().map(|copy| copy.name)), "and");
+        let names = listed(&left.into_iter().map(|copy| copy.name).collect::<Vec<_>>(), "and");
         bail!(
             "{name} is drained, and stays in the cluster while it has {}: move or remove each of these volumes",
             printable(&names)

@@ -64,7 +64,9 @@ async fn wait<T: DeserializeOwned>(
     stack: &str,
     mut pending: impl FnMut(&T) -> Option<String>,
 ) -> anyhow::Result<T> {
-    let (mut answered, mut shown, mut last) = (Instant::now(), Instant::now(), String::new());
+    let mut answered = Instant::now();
+    let mut shown = Instant::now();
+    let mut last = String::new();
     loop {
         match client.get::<T>(path).await {
             Ok(answer) => {
@@ -75,7 +77,8 @@ async fn wait<T: DeserializeOwned>(
                     if line != last {
                         eprintln!("{}", printable(&line));
                     }
-                    (shown, last) = (Instant::now(), line);
+                    shown = Instant::now();
+                    last = line;
                 }
             }
             Err(error) if is_not_found(&error) || is_forbidden(&error) => return Err(error),

@@ -125,7 +125,8 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.target.as_deref()).await?;
     if let Some(id) = flags.rm {
         let all = backups.iter().map(|one| &one.id).chain(damaged.iter().map(|one| &one.id));
-        let [point] = Vec::from_iter(all.filter(|whole| is_id(&id) && whole.starts_with(&id)))[..] else {
+        let [point] = all.filter(|whole| is_id(&id) && whole.starts_with(&id)).into_iter().collect::<Vec<_>>()[..]
+        else {
             bail!("{id} is not the id of one backup: see `skep stack backups {stack}`");
         };
         run(client, &stack, &Work::Remove { target, point: point.clone() }, false).await?;
@@ -135,9 +136,11 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let mut table = Table::new(&["ID", "STACK", "TIME", "REVISION", "SIZE", "ADDED", "LINEAGE"]);
     for backup in &backups {
         let Summary { stack, revision, .. } = Summary::of(backup).unwrap_or_default();
-        let own = Vec::from_iter(
-            backups.iter().filter(|other| other.lineage.rsplit_once('.').is_some_and(|(of, _)| of == stack)).cloned(),
-        );
+        let own: Vec<_> = backups
+            .iter()
+            .filter(|other| other.lineage.rsplit_once('.').is_some_and(|(of, _)| of == stack))
+            .cloned()
+            .collect();
         table.row([
             format!("{:.8}", backup.id),
             stack,
@@ -226,14 +229,14 @@ async fn find_backup(client: &Client, stack: &str, flags: &RestoreFlags) -> anyh
 /// The same for the snapshots of the stack's volumes. `name` may lack the number of one that skep has made.
 async fn find_snapshots(client: &Client, stack: &str, name: &str) -> anyhow::Result<(Restore, String)> {
     let SnapshotList { mut snapshots, warnings } = client.get("/skep/snapshots").await?;
-    let (services, copies) =
-        (service_names(client, stack).await?, client.get::<Vec<VolumeCopy>>("/skep/volumes").await?);
+    let services = service_names(client, stack).await?;
+    let copies = client.get::<Vec<VolumeCopy>>("/skep/volumes").await?;
     ensure!(
         !services.is_empty(),
         "the stack {stack} has no services: restore single volumes with `skep volume restore`"
     );
     let used = copies.iter().filter(|copy| copy.services.iter().any(|service| services.contains(service)));
-    let own = BTreeSet::from_iter(used.map(|copy| &copy.name));
+    let own: BTreeSet<_> = used.map(|copy| &copy.name).into_iter().collect();
     let has_name = |whole: &str| whole == name || whole.rsplit_once('-').is_some_and(|(kind, _)| kind == name);
     snapshots.retain(|one| has_name(&one.name) && own.contains(&one.volume));
     let last = snapshots.iter().max_by_key(|one| (one.name == name, one.at));
@@ -344,7 +347,9 @@ async fn until_pods_run(client: &Client, stack: &str) -> anyhow::Result<()> {
     let waiting = |services: &Vec<Value>| {
         services.iter().filter(|service| !may_end(service)).find_map(|service| {
             let [running, wanted] = ["RunningTasks", "DesiredTasks"].map(|key| service["ServiceStatus"][key].as_u64());
-            let (name, running, wanted) = (service["Spec"]["Name"].as_str()?, running?, wanted?);
+            let name = service["Spec"]["Name"].as_str()?;
+            let running = running?;
+            let wanted = wanted?;
             (running < wanted).then(|| format!("{name} runs {running} of {wanted} pods"))
         })
     };

@@ -131,13 +131,12 @@ pub async fn protect(flags: ProtectFlags, client: &Client) -> anyhow::Result<()>
     }
     let exposure = until_in_force(client, &stack).await?;
     show(&exposure, None)?;
-    let lone = Vec::from_iter(
-        exposure
-            .data
-            .iter()
-            .filter(|one| one.has_one_copy() && !one.is_declined && !one.is_image)
-            .map(|one| &*one.name),
-    );
+    let lone: Vec<_> = exposure
+        .data
+        .iter()
+        .filter(|one| one.has_one_copy() && !one.is_declined && !one.is_image)
+        .map(|one| &*one.name)
+        .collect();
     ensure!(lone.is_empty(), "the policy is stored, but this data still has one copy: {}", printable(&lone.join(", ")));
     ensure!(exposure.points.history.failure.is_none(), "the policy is stored, but the backup has failed");
     Ok(())
@@ -151,7 +150,7 @@ async fn check_target(client: &Client, stack: &str, policy: &Policy) -> anyhow::
     }
     let default: Option<Policy> = client.get("/skep/protection/policy").await?;
     let exposure: Exposure = client.get(&route(stack)).await?;
-    let names = Vec::from_iter(targets.into_iter().map(|target| target.name));
+    let names: Vec<_> = targets.into_iter().map(|target| target.name).collect();
     ensure!(
         names.contains(&exposure.points.history.target) || default.is_some_and(|default| !lacks_target(&default)),
         "the cluster has several backup targets ({}): choose one with --target",
@@ -166,7 +165,8 @@ fn lacks_target(policy: &Policy) -> bool {
 }
 
 async fn until_in_force(client: &Client, stack: &str) -> anyhow::Result<Exposure> {
-    let (began, mut quiet_since) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut quiet_since = Instant::now();
     wait(client, &route(stack), stack, |exposure: &Exposure| {
         let copying =
             exposure.data.iter().find(|one| one.obstacle == Some(Obstacle::Copying)).and_then(Exposed::explanation);
@@ -191,7 +191,8 @@ fn wants_backups(exposure: &Exposure) -> bool {
 fn costs(exposure: &Exposure) -> Vec<String> {
     let Protection { standbys, interval, capture, .. } = exposure.protection().unwrap_or_default();
     let data = exposure.data.iter().filter(|one| !one.is_image && !one.is_declined && !one.node.is_empty());
-    let (nodes, mut lines) = (BTreeSet::from_iter(data.map(|one| &one.node)).len(), Vec::new());
+    let nodes = data.map(|one| &one.node).into_iter().collect::<BTreeSet<_>>().len();
+    let mut lines = Vec::new();
     let has_claims = exposure.data.iter().any(|one| one.name == OBJECTS);
     if standbys > 0 && nodes > 1 && !has_claims {
         lines.push(format!(
@@ -199,7 +200,8 @@ fn costs(exposure: &Exposure) -> Vec<String> {
         ));
     }
     if standbys > 0 && nodes > 0 {
-        let (every, limit) = (format_duration(interval), format_duration(capture.max_pause));
+        let every = format_duration(interval);
+        let limit = format_duration(capture.max_pause);
         lines.push(format!("Each standby needs the data's size on its node. Every {every} the services with data are frozen for a moment, {limit} at most."));
     }
     if wants_backups(exposure) && nodes > 0 {
@@ -229,8 +231,8 @@ pub fn show(exposure: &Exposure, format: Option<&str>) -> anyhow::Result<()> {
 
 fn remarks(exposure: &Exposure) -> Vec<String> {
     let Exposure { stack, points, .. } = exposure;
-    let mut lines =
-        Vec::from_iter(exposure.data.iter().filter_map(Exposed::explanation).map(|text| format!("{text}.")));
+    let mut lines: Vec<_> =
+        exposure.data.iter().filter_map(Exposed::explanation).map(|text| format!("{text}.")).collect();
     if exposure.data.iter().any(|one| matches!(one.if_node_dies, IfNodeDies::Standby { is_automatic: false, .. })) {
         lines.push("A manual failover is `skep volume failover`. Automatic failover needs three nodes, a leader after the loss, all data in volumes, and a copy within --max-loss.".into());
     }

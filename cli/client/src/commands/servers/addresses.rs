@@ -27,13 +27,13 @@ struct Sighting {
 
 /// The address of an interface: that of IPv4, if it has both.
 pub fn of_interface(facts: &Facts, interface: &str) -> anyhow::Result<IpAddr> {
-    let all = Vec::from_iter(facts.get("addresses").split(' ').filter_map(|pair| pair.split_once(',')));
+    let all: Vec<_> = facts.get("addresses").split(' ').filter_map(|pair| pair.split_once(',')).collect();
     let own = all.iter().filter(|(name, _)| *name == interface).filter_map(|(_, address)| address.parse().ok());
     let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = own.partition(IpAddr::is_ipv4);
     match (&v4[..], &v6[..]) {
         ([only], _) | ([], [only]) => Ok(*only),
         ([], []) => {
-            let known = Vec::from_iter(all.iter().map(|(name, address)| format!("{address} on {name}")));
+            let known: Vec<_> = all.iter().map(|(name, address)| format!("{address} on {name}")).collect();
             bail!("it has no address on {interface}, only {}", known.join(", "))
         }
         _ => bail!("it has several addresses on {interface}: reach it by ssh at one of them, without --interface"),
@@ -77,14 +77,14 @@ pub async fn by_ssh(server: &Server, all: &[Server], members: &[Node], wants_pub
 
 /// Fails unless a new server reaches one of the cluster's managers, if it has any yet.
 pub async fn check_managers(server: &Server, members: &[Node]) -> anyhow::Result<()> {
-    let managers = Vec::from_iter(members.iter().filter_map(manager_address));
+    let managers: Vec<_> = members.iter().filter_map(manager_address).collect();
     for manager in &managers {
         let words = ["connects", &manager.ip().to_string(), &manager.port().to_string()];
         if run(&server.destination, &words, &[]).await.is_ok() {
             return Ok(());
         }
     }
-    let tried = Vec::from_iter(managers.iter().map(SocketAddr::to_string)).join(", ");
+    let tried = managers.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
     ensure!(managers.is_empty(), "it reaches no manager at {tried}: check the provider's firewall and network");
     Ok(())
 }
@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn the_private_address_is_used_unless_a_node_is_known_to_be_elsewhere() {
         let seen = |at_own, at_public, is_private| Sighting { at_own, at_public, is_private };
-        let (beside, unknown) = (seen(true, false, true), seen(false, false, true));
+        let beside = seen(true, false, true);
+        let unknown = seen(false, false, true);
         assert!(!needs_public(&[]) && !needs_public(&[beside, unknown]));
         assert!(needs_public(&[beside, seen(false, true, true)]) && needs_public(&[seen(false, false, false)]));
     }

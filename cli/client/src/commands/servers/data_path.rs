@@ -17,9 +17,11 @@ const PATIENCE: Duration = Duration::from_secs(40);
 /// Runs the checks of `skep doctor` on a server's node. Only those towards a node that is ready can fail it.
 pub async fn check(server: &Server, cluster: &Client) -> anyhow::Result<()> {
     server.report("checking its tunnels");
-    let (path, began) = (format!("/skep/doctor?node={}", server.node_id().await?), Instant::now());
+    let path = format!("/skep/doctor?node={}", server.node_id().await?);
+    let began = Instant::now();
     loop {
-        let (nodes, diagnosis): (Vec<Node>, Diagnosis) = (cluster.get("/nodes").await?, cluster.get(&path).await?);
+        let nodes: Vec<Node> = cluster.get("/nodes").await?;
+        let diagnosis: Diagnosis = cluster.get(&path).await?;
         let is_ready =
             |name: &str| nodes.iter().any(|node| node.description.hostname == name && node.status.state == "ready");
         let checks =
@@ -28,7 +30,11 @@ pub async fn check(server: &Server, cluster: &Client) -> anyhow::Result<()> {
             .partition(|check| check.outcome == Outcome::Failed && (is_ready(&check.peer) || check.name == "daemon"));
         if faults.is_empty() || began.elapsed() > PATIENCE {
             remarks.iter().for_each(|check| server.report(&format!("warning: {}", show(check))));
-            ensure!(faults.is_empty(), "it has joined, but {}", Vec::from_iter(faults.iter().map(show)).join("\n    "));
+            ensure!(
+                faults.is_empty(),
+                "it has joined, but {}",
+                faults.iter().map(show).collect::<Vec<_>>().join("\n    ")
+            );
             return Ok(());
         }
         tokio::time::sleep(Duration::from_secs(2)).await;

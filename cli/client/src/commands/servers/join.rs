@@ -73,7 +73,7 @@ pub async fn create(CreateFlags { managers, join }: CreateFlags) -> anyhow::Resu
     if join.run(None, managers).await? {
         println!("\nThe cluster is ready. To use it from here: export DOCKER_HOST=ssh://{}", join.servers[0]);
         if managers > 1 {
-            let hosts = Vec::from_iter(join.servers[..managers].iter().map(|server| format!("ssh://{server}")));
+            let hosts: Vec<_> = join.servers[..managers].iter().map(|server| format!("ssh://{server}")).collect();
             println!("Or, so that skep tries the next manager when one does not answer:");
             println!("  {}", crate::commands::connection::context::create_command("skep", &hosts));
             println!("  unset DOCKER_HOST; export DOCKER_CONTEXT=skep");
@@ -102,7 +102,8 @@ impl JoinFlags {
         let is_manager = |server: &Server| self.servers[..managers].contains(&server.destination);
         let mut plan = Table::new(&["SERVER", "NAME", "ARCHITECTURE", "ROLE", "STEPS"]);
         for server in &servers {
-            let (firewall, is_new) = (server.facts.get("firewall"), server.node().is_none());
+            let firewall = server.facts.get("firewall");
+            let is_new = server.node().is_none();
             let outsider = server.facts.get("outsider");
             let steps = [
                 installs(server).then(|| "install skep".to_owned()),
@@ -114,7 +115,7 @@ impl JoinFlags {
             let member = members.iter().find(|node| Some(&node.id) == server.node().as_ref());
             let role = member.map_or(if is_manager(server) { "manager" } else { "worker" }, |node| &node.spec.role);
             let [name, machine, role] = [server.hostname(), server.facts.get("machine"), role].map(str::to_owned);
-            let steps = Vec::from_iter(steps.into_iter().flatten()).join(", ");
+            let steps = steps.into_iter().flatten().collect::<Vec<_>>().join(", ");
             plan.row([
                 server.destination.to_string(),
                 name,
@@ -141,7 +142,8 @@ impl JoinFlags {
         if let Some(file) = self.volumes_on_xfs {
             on_all(&servers, async |server| file.create(server).await).await?;
         }
-        let (ports, interface) = (self.ports(), self.interface.as_deref().unwrap_or_default());
+        let ports = self.ports();
+        let interface = self.interface.as_deref().unwrap_or_default();
         let ports = ports.each_ref().map(String::as_str);
         on_all(servers.iter().filter(|server| server.node().is_none()), async |one| {
             one.open_ports(interface, &ports).await

@@ -105,7 +105,7 @@ async fn on_several<'a>(
 ) -> anyhow::Result<()> {
     let act = async |server: &Server| Some(format!("  {}: {}", server.destination, chain(&act(server).await.err()?)));
     let failures: Vec<Option<String>> = stream::iter(servers).map(act).buffered(at_a_time).collect().await;
-    let failures = Vec::from_iter(failures.into_iter().flatten());
+    let failures: Vec<_> = failures.into_iter().flatten().collect();
     ensure!(failures.is_empty(), "run the command again when the reason is gone:\n{}", failures.join("\n"));
     Ok(())
 }

@@ -67,7 +67,8 @@ fn own() -> anyhow::Result<Programs> {
 
 fn unpack(path: &Path) -> anyhow::Result<Programs> {
     const ADVICE: &str = "it is no archive of a release of skep (.tar.gz)";
-    let (mut archive, mut found) = (tar::Archive::new(GzDecoder::new(File::open(path)?)), [None, None]);
+    let mut archive = tar::Archive::new(GzDecoder::new(File::open(path)?));
+    let mut found = [None, None];
     for entry in archive.entries()? {
         let entry = entry.context(ADVICE)?;
         let path = entry.path()?.into_owned();

@@ -380,7 +380,8 @@ impl Common {
     fn apply_resources(&self, task: &mut TaskSpec) -> anyhow::Result<()> {
         let before = task.resources.clone().unwrap_or_default();
         let mut resources = before.clone();
-        let (limits, reserved) = (&mut resources.limits, &mut resources.reservations);
+        let limits = &mut resources.limits;
+        let reserved = &mut resources.reservations;
         set_in(limits, |limits| &mut limits.nano_cpus, self.limit_cpu.map(nano_cpus));
         set_in(limits, |limits| &mut limits.memory_bytes, bytes("--limit-memory", self.limit_memory.as_ref())?);
         set_in(limits, |limits| &mut limits.pids, self.limit_pids);

@@ -79,7 +79,9 @@ pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
     let has_tail_of_each = tail != "all" && flags.grep.is_none() && flags.until.is_empty();
     // Following it ends with its container.
     let is_whole_task = matches!(subject, Subject::Task(_)) && flags.grep.is_none();
-    if let Some(path) = path.as_ref().filter(|_| details || has_tail_of_each || is_whole_task) {
+    if let Some(path) = path.as_ref()
+        && (details || has_tail_of_each || is_whole_task)
+    {
         if has_tail_of_each && !is_whole_task {
             advise(
                 "as with Docker, --tail counts for each listed task. With `--grep .` it counts in the whole history.",
@@ -96,7 +98,8 @@ pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
 }
 
 async fn find(flags: &LogsFlags, client: &Client) -> anyhow::Result<Target> {
-    let (id, mut subject) = (encode(&flags.service), Subject::Service(flags.service.clone()));
+    let id = encode(&flags.service);
+    let mut subject = Subject::Service(flags.service.clone());
     let (path, spec, replicas) = match client.get::<Service>(&format!("/services/{id}")).await {
         Ok(Service { spec, .. }) => {
             (format!("/services/{id}/logs"), spec.task_template, spec.mode.replicated.and_then(|mode| mode.replicas))
@@ -120,8 +123,12 @@ fn label(flags: &LogsFlags, digits: usize, origin: &Origin) -> String {
     let name = |name: &str, id: &str| if flags.no_resolve { short_id(id, flags.no_trunc) } else { name.to_owned() };
     let slot = origin.slot.to_string();
     let mut parts = vec![name(&origin.service, &origin.service_id), slot.clone()];
-    parts.extend((!flags.no_task_ids).then(|| short_id(&origin.task_id, flags.no_trunc)));
-    parts.extend((!origin.container.is_empty()).then(|| origin.container.clone()));
+    if !flags.no_task_ids {
+        parts.push(short_id(&origin.task_id, flags.no_trunc));
+    }
+    if !origin.container.is_empty() {
+        parts.push(origin.container.clone());
+    }
     let padding = " ".repeat(digits.saturating_sub(slot.len()));
     printable(&format!("{}@{}{padding}", parts.join("."), name(&origin.node, &origin.node_id))).into_owned()
 }
@@ -138,7 +145,8 @@ async fn print_existing(
     let query = flags.lines.query(&flags.until, !raw || flags.lines.details)?;
     let response = client.open(Method::GET, &format!("{path}?{query}"), &[], whole(Bytes::new())).await?;
     let mut names = Names { client, flags, digits, tasks: BTreeMap::new() };
-    let (mut lines, mut sinks) = (of_body(response), own()?);
+    let mut lines = of_body(response);
+    let mut sinks = own()?;
     while let Some(line) = lines.try_next().await? {
         let text = if raw { line.bytes.to_vec() } else { names.label(&line.bytes).await? };
         sinks.write(line.stream, &text).await?;

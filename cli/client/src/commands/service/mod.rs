@@ -160,8 +160,8 @@ impl Action {
             Self::Create(_) | Self::Ls { .. } | Self::Rm { .. } => Vec::new(),
             Self::Update(flags) => vec![&mut flags.service],
             Self::Logs(flags) => vec![&mut flags.service],
-            Self::Exec(flags) => Vec::from_iter(flags.service_and_command.first_mut()),
-            Self::Run(flags) => Vec::from_iter(flags.service_and_command.first_mut()),
+            Self::Exec(flags) => flags.service_and_command.first_mut().into_iter().collect::<Vec<_>>(),
+            Self::Run(flags) => flags.service_and_command.first_mut().into_iter().collect::<Vec<_>>(),
             Self::Rollback { service, .. }
             | Self::Promote { service }
             | Self::Failures { service, .. }

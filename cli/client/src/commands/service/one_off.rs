@@ -173,7 +173,7 @@ fn one_off(original: &Value, command: &[String], flags: &RunFlags) -> anyhow::Re
     flags.entrypoint.iter().for_each(|program| container["Command"] = json!([program]));
     flags.user.iter().for_each(|user| container["User"] = json!(user));
     let key = |line: &str| line.split('=').next().map(str::to_owned);
-    let mut env = Vec::from_iter(container["Env"].as_array().into_iter().flatten().map(text));
+    let mut env: Vec<_> = container["Env"].as_array().into_iter().flatten().map(text).collect();
     env.retain(|line| flags.env.iter().all(|own| key(own) != key(line)));
     container["Env"] = json!([env, flags.env.clone()].concat());
     let own = format!("{name:.NAME$}-run-{:06x}", rand::random::<u32>() >> 8);
@@ -183,7 +183,8 @@ fn one_off(original: &Value, command: &[String], flags: &RunFlags) -> anyhow::Re
 /// Prints the output of the job's task until it has ended.
 async fn follow(client: &Client, service: &str, flags: &RunFlags) -> anyhow::Result<ExitCode> {
     let path = format!("/tasks?filters={}", filters(&[("service", [service.to_owned()])]));
-    let (mut output, mut reported) = (Output::default(), String::new());
+    let mut output = Output::default();
+    let mut reported = String::new();
     loop {
         if let Some(task) = client.get::<Vec<Task>>(&path).await?.first() {
             let status = &task.status;
@@ -191,7 +192,9 @@ async fn follow(client: &Client, service: &str, flags: &RunFlags) -> anyhow::Res
                 output.is_over = converse(client, task, flags).await?;
             }
             let has_run = ["running", "complete", "failed"].contains(&status.state.as_str());
-            if let Some(container) = container_of(task).filter(|_| has_run) {
+            if let Some(container) = container_of(task)
+                && has_run
+            {
                 output.print(client, container).await;
             }
             match (status.state.as_str(), status.reason()) {

@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn a_failed_task_is_reported_until_another_one_runs_in_its_slot() {
-        let (bad, up) = (task("failed", 1, 64), task("running", 1, 0));
+        let bad = task("failed", 1, 64);
+        let up = task("running", 1, 0);
         assert_eq!(failed(&[&bad]).map(end_of).as_deref(), Some("exited with 64"));
         assert!(failed(&[&bad, &up]).is_none());
         assert!(failed(&[&up]).is_none());
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_service_without_further_attempts_is_recognised() {
-        let (bad, starting) = (task("failed", 1, 1), task("starting", 1, 0));
+        let bad = task("failed", 1, 1);
+        let starting = task("starting", 1, 0);
         let once = service(json!({"Condition": "none"}));
         assert_eq!(given_up(&once, &[&bad]), Some(Duration::ZERO));
         assert_eq!(given_up(&once, &[&bad, &starting]), None);

@@ -10,7 +10,8 @@ use super::mode_of;
 
 /// Formats one service. `networks` maps ids to names.
 pub fn text(service: &Service, networks: &BTreeMap<String, String>) -> String {
-    let (spec, task) = (&service.spec, &service.spec.task_template);
+    let spec = &service.spec;
+    let task = &service.spec.task_template;
     let mut out = Lines::default();
     out.line("ID", &service.id);
     out.line("Name", &spec.name);

@@ -79,7 +79,8 @@ pub async fn wait_until_converged(client: &Client, service: &str) -> anyhow::Res
 async fn wait(client: &Client, service: &str, failures: &[&str], shown: bool) -> anyhow::Result<()> {
     let bar = if shown { ProgressBar::new(1) } else { ProgressBar::hidden() };
     bar.set_style(ProgressStyle::with_template("{prefix} [{bar:30}] {pos}/{len} {msg}").expect("the template is ours"));
-    let (mut since, mut over): (Option<Instant>, Option<Instant>) = (None, None);
+    let mut since: Option<Instant> = None;
+    let mut over: Option<Instant> = None;
     let mut last_line = String::new();
     loop {
         let progress = fetch_progress(client, service).await?;

@@ -12,7 +12,10 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PortConfig>> {
 }
 
 fn long(text: &str) -> anyhow::Result<PortConfig> {
-    let (mut published, mut target, mut protocol, mut mode) = (None, None, "tcp", "ingress");
+    let mut published = None;
+    let mut target = None;
+    let mut protocol = "tcp";
+    let mut mode = "ingress";
     let mut host_ip = String::new();
     for part in text.split(',') {
         let (key, value) =
@@ -46,7 +49,8 @@ fn short(text: &str) -> anyhow::Result<Vec<PortConfig>> {
 
 fn range(text: &str) -> anyhow::Result<Vec<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (port(first)?, port(last)?);
+    let first = port(first)?;
+    let last = port(last)?;
     ensure!(first <= last, "the range {text} is empty");
     Ok((first..=last).collect())
 }

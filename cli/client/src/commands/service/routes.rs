@@ -47,7 +47,8 @@ impl RouteFlags {
                     drop(labels.remove(&format!("{name}{option}")))
                 }
                 Some(NONE) => {
-                    let keys = Vec::from_iter(family(labels, name).map(|(rest, _)| format!("{name}.{rest}")));
+                    let keys: Vec<_> =
+                        family(labels, name).map(|(rest, _)| format!("{name}.{rest}")).into_iter().collect();
                     labels.retain(|key, _| key != name && !keys.contains(key));
                 }
                 Some(value) => drop(labels.insert(format!("{name}{option}"), value.to_owned())),

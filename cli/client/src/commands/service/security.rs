@@ -98,7 +98,7 @@ impl SecurityChanges {
     /// When a value is invalid.
     pub fn apply(&self, container: &mut ContainerSpec) -> anyhow::Result<()> {
         let [added, dropped] =
-            [&self.cap_add, &self.cap_drop].map(|names| Vec::from_iter(names.iter().map(|name| capability(name))));
+            [&self.cap_add, &self.cap_drop].map(|names| names.iter().map(|name| capability(name)).collect::<Vec<_>>());
         change(&mut container.capability_add, &added, &[]);
         change(&mut container.capability_drop, &dropped, &added);
         change(&mut container.capability_add, &[], &dropped);

@@ -46,7 +46,8 @@ pub fn ulimit(text: &str) -> anyhow::Result<Ulimit> {
     let wrong = || format!("--ulimit {text}: write NAME=SOFT[:HARD], like nofile=1024:2048");
     let (name, limits) = text.split_once('=').with_context(wrong)?;
     let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-    let (soft, hard): (i64, i64) = (soft.parse().with_context(wrong)?, hard.parse().with_context(wrong)?);
+    let soft: i64 = soft.parse().with_context(wrong)?;
+    let hard: i64 = hard.parse().with_context(wrong)?;
     if hard != -1 && (soft > hard || soft == -1) {
         bail!("--ulimit {text}: the soft limit is above the hard one");
     }

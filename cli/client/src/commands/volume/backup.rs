@@ -89,7 +89,8 @@ pub async fn run(args: BackupArgs, client: &Client) -> anyhow::Result<()> {
             Ok(())
         }
         None => {
-            let (volume, target) = (args.volume.unwrap_or_default(), args.to.unwrap_or_default());
+            let volume = args.volume.unwrap_or_default();
+            let target = args.to.unwrap_or_default();
             request(client, &volume, BackupRequest { target, verify: false, cancel: args.cancel }).await?;
             if args.cancel || args.detach {
                 println!("{volume}");
@@ -125,7 +126,7 @@ pub async fn list(client: &Client, volume: &str, target: Option<&str>) -> anyhow
 /// Removes nothing unless each id names a backup of `all`, whose route is `path`.
 pub async fn remove(client: &Client, path: &str, all: &BackupList, ids: &[String]) -> anyhow::Result<()> {
     let damaged = all.damaged.iter().map(|damaged| Backup { id: damaged.id.clone(), ..Backup::default() });
-    let known = Vec::from_iter(damaged.chain(all.backups.iter().cloned()));
+    let known: Vec<_> = damaged.chain(all.backups.iter().cloned()).collect();
     let whole = |id: &String| {
         let found = choose(&known, Some(id), None)?.map(|backup| backup.id.clone());
         found.with_context(|| format!("{} has no backup {}; nothing was removed", all.target, printable(id)))

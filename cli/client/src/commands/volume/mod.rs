@@ -176,7 +176,8 @@ async fn list_copies(client: &Client, format: Option<&str>, quiet: bool) -> anyh
     let mut table = Table::new(&headings[..columns]);
     for copy in copies {
         let moving = skep_observe::volumes::activity(&copy);
-        let (standby, backup) = (status::standbys(&copy), status::backup(&copy));
+        let standby = status::standbys(&copy);
+        let backup = status::backup(&copy);
         let cells =
             [copy.name, copy.node, copy.state.as_str().into(), copy.services.join(", "), moving, standby, backup];
         table.row(cells.into_iter().take(columns));

@@ -108,7 +108,8 @@ fn is_sibling(restored: &VolumeCopy, other: &VolumeCopy) -> bool {
 
 /// The request for the snapshot or backup that the flags name, and that in words.
 async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRequest, String)> {
-    let (volume, node) = (args.volume.clone(), args.node.clone().unwrap_or_default());
+    let volume = args.volume.clone();
+    let node = args.node.clone().unwrap_or_default();
     let request = |origin, node| RecoveryRequest { origin: Some(origin), node, ..RecoveryRequest::default() };
     if let (Some(name), None) = (&args.from, &args.target) {
         let snapshots: SnapshotList = client.get("/skep/snapshots").await?;
@@ -134,7 +135,8 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
     if args.from.is_none()
         && let Some(other) = larger_before(&list.backups, found)
     {
-        let (id, sizes) = (backup::short(&other.id), [other.size, found.size].map(skep_proto::quantity::bytes));
+        let id = backup::short(&other.id);
+        let sizes = [other.size, found.size].map(skep_proto::quantity::bytes);
         eprintln!(
             "The earlier backup {id} of {} has {}, and this one {}. If the volume has started empty since, add --from {id}.",
             time(other.at),

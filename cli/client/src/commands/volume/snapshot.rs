@@ -56,8 +56,8 @@ pub async fn run(args: SnapshotArgs, client: &Client) -> anyhow::Result<()> {
     match args.action {
         None => {
             let name = args.name.unwrap_or_else(|| jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string());
-            let (volume, request) =
-                (args.volume.unwrap_or_default(), SnapshotRequest { name, node: args.node.unwrap_or_default() });
+            let volume = args.volume.unwrap_or_default();
+            let request = SnapshotRequest { name, node: args.node.unwrap_or_default() };
             let made: Vec<Snapshot> =
                 parse(&client.post(&format!("/skep/volumes/{}/snapshots", encode(&volume)), &request).await?)?;
             for other in made.iter().filter(|snapshot| snapshot.volume != volume) {
@@ -76,7 +76,8 @@ pub async fn run(args: SnapshotArgs, client: &Client) -> anyhow::Result<()> {
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())
         }
         Some(Action::Rm { volume, names, node }) => {
-            let (volume, node) = (encode(&volume), encode(&node.unwrap_or_default()));
+            let volume = encode(&volume);
+            let node = encode(&node.unwrap_or_default());
             let remove = async |name: &str| {
                 client
                     .call(

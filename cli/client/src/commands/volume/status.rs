@@ -19,7 +19,8 @@ pub async fn wait(
     is_busy: impl Fn(&VolumeCopy) -> bool,
     describe: impl Fn(&VolumeCopy) -> String,
 ) -> anyhow::Result<VolumeCopy> {
-    let (mut shown, mut node) = (Instant::now(), None);
+    let mut shown = Instant::now();
+    let mut node = None;
     loop {
         let mut copies = moves::copies(client).await?;
         copies.retain(|copy| copy.name == volume && !matches!(copy.state, CopyState::Local | CopyState::Outdated));
@@ -39,7 +40,7 @@ pub async fn wait(
 }
 
 pub fn standbys(copy: &VolumeCopy) -> String {
-    Vec::from_iter(volumes::standbys(copy).into_iter().map(|(text, _)| text)).join("; ")
+    volumes::standbys(copy).into_iter().map(|(text, _)| text).collect::<Vec<_>>().join("; ")
 }
 
 pub fn backup(copy: &VolumeCopy) -> String {

@@ -100,7 +100,7 @@ fn unanswered(route: &Route, state: &State) -> Option<String> {
 /// Describes the first way to bypass a guard for each of four kinds. The first three bypass a guard of this service: by
 /// another route, a published port, or a network. The fourth lets this service bypass the guard of another service.
 fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 4] {
-    let routes = Vec::from_iter(spec.routing().names.iter().zip(spec.routes()));
+    let routes: Vec<_> = spec.routing().names.iter().zip(spec.routes()).collect();
     let guarded = || routes.iter().filter(|(_, route)| route.has_guard());
     // Skip numbered routes: they are the entries of a list in `x-route`, where it is obvious that each has its own
     // options.

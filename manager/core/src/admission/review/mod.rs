@@ -84,7 +84,7 @@ fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec
         let has_it = |node: &Node| node.description.data_path.contains(address) || node.address == Some(*address);
         address.is_loopback() || address.is_unspecified() || state.nodes().values().any(|node| has_it(node))
     };
-    let addresses = BTreeSet::from_iter(spec.ports().filter_map(|port| port.address));
+    let addresses: BTreeSet<_> = spec.ports().filter_map(|port| port.address).collect();
     review.notes.extend(addresses.into_iter().filter(|address| !is_known(address)).map(|address| {
         format!("service {name}: no node is known by the address {address}; its ports are closed unless a node has it")
     }));
@@ -92,7 +92,8 @@ fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec
 
 /// Settings that do not do what they seem to.
 fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
-    let (labels, platforms) = (&spec.annotations.labels, &spec.task.placement.platforms);
+    let labels = &spec.annotations.labels;
+    let platforms = &spec.task.placement.platforms;
     let sleeps = Autoscale::of(spec).is_some_and(|autoscale| autoscale.min == 0);
     let all = [
         (
@@ -146,11 +147,12 @@ fn open_database(service: &str, port: &PortConfig) -> Option<String> {
 }
 
 fn of_allowances(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec>, state: &State) {
-    let (needs, had) = (spec.task.allowances(), before.map(|before| before.task.allowances()).unwrap_or_default());
+    let needs = spec.task.allowances();
+    let had = before.map(|before| before.task.allowances()).unwrap_or_default();
     if needs.iter().all(|what| had.contains(what)) {
         return;
     }
-    let missing = |node: &Node| Vec::from_iter(needs.iter().copied().filter(|what| !node.grants(*what)));
+    let missing = |node: &Node| needs.iter().copied().filter(|what| !node.grants(*what)).collect::<Vec<_>>();
     let suitable =
         state.nodes().values().filter(|node| node.spec.availability == Availability::Active && suits(node, &spec.task));
     let storage = spec.storage.as_deref().cloned().unwrap_or_default();
@@ -162,7 +164,8 @@ fn of_allowances(review: &mut Review, spec: &ServiceSpec, before: Option<&Servic
         (!has_data(node), missing(node).len(), node.spec.role != NodeRole::Manager, &node.description.hostname)
     });
     let Some(node) = best else { return };
-    let (name, missing) = (&node.description.hostname, missing(node));
+    let name = &node.description.hostname;
+    let missing = missing(node);
     if !missing.is_empty() {
         review.lacking = Some((name.clone(), missing));
     } else if node.spec.role == NodeRole::Worker && needs.contains(&Allowance::Socket) {

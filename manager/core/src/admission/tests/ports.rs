@@ -48,7 +48,8 @@ fn a_port_with_an_owner_is_refused() {
 
 #[test]
 fn a_stored_service_keeps_its_ports_and_a_chosen_one_avoids_all_owners() {
-    let (mut world, ports) = (occupied(), "22:22 51820:1/udp 30080:1 5432:5432");
+    let mut world = occupied();
+    let ports = "22:22 51820:1/udp 30080:1 5432:5432";
     let id = world.add_service("old", ONE, |own| *own = spec("old", ports));
     expect(&mut world, spec("old", &format!(":80 {ports}")), Ok(""));
     world.settle();

@@ -50,11 +50,12 @@ fn a_new_route_takes_a_closed_path_over_and_only_its_rollback_closes_it_again() 
 
 #[test]
 fn unreadable_routes_are_closed_and_their_service_can_be_changed() {
-    let (mut world, labels) = (cluster(), "skep.route=a.test/admin->81 skep.route.allow=nobody");
+    let mut world = cluster();
+    let labels = "skep.route=a.test/admin->81 skep.route.allow=nobody";
     let id = world.add_service("admin", ONE, |own| *own = spec("admin", labels));
     expect(&mut world, spec("admin", &format!("{labels} team=a")), Ok(""));
     let sent = orders::service(&world.view(), &world.service(id).unwrap()).unwrap();
-    assert_eq!(Vec::from_iter(sent.reserved.iter().map(ToString::to_string)), ["a.test/admin"]);
+    assert_eq!(sent.reserved.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a.test/admin"]);
     remove(&mut world, "admin");
     assert_eq!(closed(&world), ["a.test/admin"]);
 }
@@ -66,7 +67,8 @@ fn a_way_around_a_guard_is_named_once() {
         ("8080:80", "bypasses the guard of a.test/admin"),
         ("skep.route.2=b.test 127.0.0.1:8080:80 2222:22", ""),
     ] {
-        let (mut world, spec) = (cluster(), spec("admin", &format!("{ADMIN} {more}")));
+        let mut world = cluster();
+        let spec = spec("admin", &format!("{ADMIN} {more}"));
         expect(&mut world, spec.clone(), Ok(part));
         expect(&mut world, spec, Ok(""));
     }
@@ -90,7 +92,8 @@ fn each_change_of_who_answers_forward_auth_is_named() {
 
 #[test]
 fn a_new_site_is_told_once_that_it_begins_without_https() {
-    let (mut world, web) = (cluster(), spec("web", "skep.route=shop.example.com"));
+    let mut world = cluster();
+    let web = spec("web", "skep.route=shop.example.com");
     assert!(write(&mut world, web.clone()).unwrap().notes.concat().contains("plain HTTP"));
     assert_eq!(write(&mut world, web).unwrap().notes, [""; 0]);
 }

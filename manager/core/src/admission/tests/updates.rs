@@ -89,7 +89,8 @@ fn a_fixed_address_is_that_of_each_task_of_its_service_and_of_nothing_else() {
     world.settle();
     world.update_service(dns, |service| service.spec.task.force_update = 1);
     world.settle();
-    let addresses = |id| Vec::from_iter(world.running(id).iter().map(|t| t.attachments[0].addresses[0].to_string()));
+    let addresses =
+        |id| world.running(id).iter().map(|t| t.attachments[0].addresses[0].to_string()).collect::<Vec<_>>();
     assert_eq!(addresses(dns), ["10.0.0.5/24"]);
     assert!(!addresses(web).contains(&"10.0.0.5/24".to_owned()));
     for (address, why) in

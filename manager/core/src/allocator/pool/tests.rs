@@ -50,8 +50,8 @@ fn pools_at_the_ends_of_the_address_space_are_used_completely() {
 #[test]
 fn large_subnets_are_not_searched_address_by_address() {
     let net = subnet("fd00:1::/64");
-    let (asked, used) =
-        (Cell::new(0), BTreeSet::from(["fd00:1::2", "fd00:1::3"].map(|a| a.parse::<IpAddr>().unwrap())));
+    let asked = Cell::new(0);
+    let used = BTreeSet::from(["fd00:1::2", "fd00:1::3"].map(|a| a.parse::<IpAddr>().unwrap()));
     let is_free = |address: IpAddr| {
         asked.set(asked.get() + 1);
         !used.contains(&address)
@@ -81,7 +81,10 @@ fn churn(net: &str, hosts: usize) {
     let net = subnet(net);
     let base = number(net.subnet.network());
     let at = |address: IpAddr| usize::try_from(number(address) - base).unwrap();
-    let (mut used, mut cursor, mut seed, mut given) = ([false; 64], None, 7u64, 0u32);
+    let mut used = [false; 64];
+    let mut cursor = None;
+    let mut seed = 7u64;
+    let mut given = 0u32;
     while given < 1_000_000 {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         // One random address is released for each allocation. When the subnet is full, most are released.
@@ -90,7 +93,8 @@ fn churn(net: &str, hosts: usize) {
             Some(address) => {
                 assert!(!std::mem::replace(&mut used[at(address)], true), "{address}");
                 assert!(net.subnet.contains(&address) && address != net.gateway, "{address}");
-                (cursor, given) = (Some(address), given + 1);
+                cursor = Some(address);
+                given = given + 1;
             }
             None => used[8..].fill(false),
         }

@@ -40,7 +40,8 @@ fn shown(world: &World, id: NetworkId) -> Vec<String> {
 #[test]
 fn subnets_come_from_the_cluster_s_own_prefix_or_from_its_pools() {
     let mut world = World::new().nodes(1);
-    let (a, b) = (world.add_network_with("a", dual), world.add_network_with("b", dual));
+    let a = world.add_network_with("a", dual);
+    let b = world.add_network_with("b", dual);
     world.settle();
     let own = unique_local(&1u128.to_be_bytes()).network().to_string();
     let own = own.trim_end_matches("::").to_owned();
@@ -92,7 +93,8 @@ fn requested_subnets_ranges_and_gateways_are_used_and_none_may_overlap() {
 #[test]
 fn services_and_tasks_get_one_address_of_each_family_of_their_networks() {
     let mut world = World::new().nodes(2);
-    let (dual, plain) = (world.add_network_with("dual", dual), world.add_network("plain"));
+    let dual = world.add_network_with("dual", dual);
+    let plain = world.add_network("plain");
     world.settle();
     let replicas = ServiceMode::Replicated { replicas: 3 };
     let id = world.add_service("web", replicas, |s| s.task.networks = on(&[plain, dual]));
@@ -170,7 +172,8 @@ fn attach(world: &World, network: NetworkId, container: u32, asked: &[&str]) -> 
         aliases: Vec::new(),
         address: asked.iter().find_map(|a| if let IpAddr::V4(a) = a { Some(*a) } else { None }),
     };
-    let (node, id) = (state.nodes().iter().next().unwrap().0, TaskId(u128::from(container)));
+    let node = state.nodes().iter().next().unwrap().0;
+    let id = TaskId(u128::from(container));
     match asked.iter().find_map(|a| if let IpAddr::V6(a) = a { Some(*a) } else { None }) {
         None => Change::Attach { id, node, attached },
         Some(address6) => Change::AttachAt { id, node, attached, address6 },
@@ -294,7 +297,9 @@ fn no_address_leaks_or_is_used_twice_in_a_hundred_thousand_random_changes() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % below
     };
-    let (mut changes, mut next, mut rounds) = (0, 1u32, 0);
+    let mut changes = 0;
+    let mut next = 1u32;
+    let mut rounds = 0;
     while changes < 110_000 {
         let state = world.view();
         let mut groups = Vec::new();

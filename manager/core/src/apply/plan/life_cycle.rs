@@ -15,7 +15,8 @@ use super::{Observed, Plan, Step, Wanted};
 /// Returns `spec`, which comes from the files `of`, with the life cycle and restart policy that it would have in the
 /// cluster.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
-    let (mut spec, seen) = (spec.clone(), observed.services.get(name).map(|seen| &seen.spec));
+    let mut spec = spec.clone();
+    let seen = observed.services.get(name).map(|seen| &seen.spec);
     let is_asked = means_compose(name, of);
     let is_in_place = match seen {
         _ if is_asked && of.directives.converts_life_cycle => true,
@@ -69,8 +70,8 @@ fn keeps_swarm(wanted: &Wanted, observed: &Observed) -> bool {
 
 fn set(spec: &mut ServiceSpec, is_in_place: bool, of: &Wanted) {
     let name = spec.annotations.name.as_str();
-    let (has_default, is_keyless) =
-        (has_default(name, of), of.directives.life_cycles.get(name) == Some(&LifeCycle::ComposeDefault));
+    let has_default = has_default(name, of);
+    let is_keyless = of.directives.life_cycles.get(name) == Some(&LifeCycle::ComposeDefault);
     spec.task.restarts_in_place |= is_in_place && spec.task.can_restart_in_place();
     let condition = match spec.task.restarts_in_place {
         // A service with a route is a server, and always restarts. A service that only publishes a port may be finished
@@ -122,7 +123,7 @@ pub(super) fn note_missing_restarts(plan: &mut Plan, wanted: &Wanted, observed: 
     let is_new = |name: &String| !observed.services.get(name).is_some_and(|seen| is_never_restarted(&seen.spec));
     let ended =
         plan.written().filter(|(name, spec)| has_default(name, wanted) && is_never_restarted(spec) && is_new(name));
-    let names = Vec::from_iter(ended.map(|(name, _)| name.clone()));
+    let names: Vec<_> = ended.map(|(name, _)| name.clone()).into_iter().collect();
     if !names.is_empty() {
         plan.notes.push(format!(
             "without a `restart` key, a crash leaves {} stopped until the next apply; `restart: unless-stopped` keeps \
@@ -149,7 +150,10 @@ pub(super) fn start_stopped(plan: &mut Plan, wanted: &Wanted, observed: &Observe
             continue;
         }
         let at = plan.steps.iter().position(is_it).unwrap_or_else(|| {
-            let (name, id, version, spec) = (name.clone(), seen.id.clone(), seen.version, seen.spec.clone());
+            let name = name.clone();
+            let id = seen.id.clone();
+            let version = seen.version;
+            let spec = seen.spec.clone();
             plan.steps.push(Step::ChangeService {
                 name,
                 id,

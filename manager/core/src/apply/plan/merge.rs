@@ -67,7 +67,9 @@ pub(super) fn change(
     if difference.is_only_of_storage() {
         spec.storage.get_or_insert_default();
     }
-    let (id, version, difference) = (seen.id.clone(), seen.version, Box::new(difference));
+    let id = seen.id.clone();
+    let version = seen.version;
+    let difference = Box::new(difference);
     plan.steps.push(Step::ChangeService { name: name.clone(), id, version, spec, difference, replaces_tasks });
 }
 
@@ -105,7 +107,8 @@ impl Merge {
     /// The wanted spec without the defaults that the present spec lacks. These defaults wait for a change that
     /// replaces the tasks anyway.
     fn without_minor(&self, written: &ServiceSpec, files: &Wanted, observed: &Observed) -> ServiceSpec {
-        let (Self { seen, wanted, .. }, name) = (self, &written.annotations.name);
+        let Self { seen, wanted, .. } = self;
+        let name = &written.annotations.name;
         let mut urgent = wanted.clone();
         if adds_update_defaults(seen, written) {
             urgent.update.clone_from(&seen.update);

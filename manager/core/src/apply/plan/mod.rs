@@ -62,7 +62,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
         plan.steps.extend(removals);
     }
     namespaces::remove_unused(&mut plan, wanted, observed);
-    let of_writers = Vec::from_iter(plan.written().filter_map(|(name, spec)| notes::one_writer(name, spec)));
+    let of_writers: Vec<_> = plan.written().filter_map(|(name, spec)| notes::one_writer(name, spec)).collect();
     plan.notes.extend(of_writers);
     plan.notes.extend(plan.steps.iter().flat_map(|step| notes::of_volumes(step, observed)));
     plan
@@ -164,7 +164,8 @@ fn removals(plan: &mut Plan, wanted: &Wanted, observed: &Observed, prune: Prune)
     };
     let is_removable =
         |ownership| ownership == Ownership::Owned || (ownership == Ownership::Uncertain && prune == Prune::Doubtful);
-    let (mut left, mut steps) = (Vec::new(), Vec::new());
+    let mut left = Vec::new();
+    let mut steps = Vec::new();
     for (name, seen) in observed.services.iter().filter(|(name, _)| !wanted.services.contains_key(*name)) {
         if of_kubectl(name, &seen.spec).is_some() {
             continue;
@@ -235,7 +236,8 @@ fn of_kubectl(name: &str, spec: &ServiceSpec) -> Option<String> {
     labels.get(DOCUMENT_LABEL)?;
     let object = labels.get(OBJECT_LABEL).and_then(|text| text.split_once(' '));
     let object = object.and_then(|(kind, path)| Some(format!("{} {}", kind.to_lowercase(), path.split_once('/')?.1)));
-    let (object, stack) = (object.unwrap_or_else(|| "KIND NAME".to_owned()), labels.get(STACK_LABEL)?);
+    let object = object.unwrap_or_else(|| "KIND NAME".to_owned());
+    let stack = labels.get(STACK_LABEL)?;
     Some(format!(
         "the service {name} belongs to kubectl: change it there, or release it with `kubectl -n {stack} delete --cascade=orphan {object}`"
     ))

@@ -15,7 +15,8 @@ pub(super) fn set(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
             );
             plan.refusals.push(Refusal { about: name.clone(), message });
         } else if seen != Some(pods) {
-            let (pods, present) = (Some(Box::new(pods.clone())), seen.cloned().map(Box::new));
+            let pods = Some(Box::new(pods.clone()));
+            let present = seen.cloned().map(Box::new);
             plan.steps.push(Step::SetNamespace { name: name.clone(), pods, present });
         }
     }
@@ -39,6 +40,6 @@ pub(super) fn remove_unused(plan: &mut Plan, wanted: &Wanted, observed: &Observe
         pods: None,
         present: Some(Box::new(pods.clone())),
     };
-    let steps = Vec::from_iter(unused.map(removal));
+    let steps: Vec<_> = unused.map(removal).into_iter().collect();
     plan.steps.extend(steps);
 }

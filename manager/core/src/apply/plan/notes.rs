@@ -43,7 +43,8 @@ fn displaced(service: &str, spec: &ServiceSpec, volume: &VolumeSeen, nodes: &[Ar
         STAY => format!("stays there, because of {VOLUME_POLICY_LABEL}={STAY}"),
         _ => return None,
     };
-    let (name, from) = (&volume.name, &node.description.hostname);
+    let name = &volume.name;
+    let from = &node.description.hostname;
     Some(format!("node {from} does not satisfy the constraints of {service}: the volume {name} {what}"))
 }
 
@@ -80,7 +81,7 @@ pub fn nodes(spec: &ServiceSpec, nodes: &[Arc<Node>]) -> Vec<String> {
             && node.state == NodeState::Ready
             && spec.task.placement.allows(node)
     };
-    let mut names = Vec::from_iter(nodes.iter().filter(takes).map(|node| node.description.hostname.clone()));
+    let mut names: Vec<_> = nodes.iter().filter(takes).map(|node| node.description.hostname.clone()).collect();
     names.sort();
     names
 }

@@ -76,7 +76,9 @@ fn values(part: &Part, spec: &ServiceSpec) -> Vec<String> {
     let Some(container) = spec.task.containers.first() else { return Vec::new() };
     let labels = &spec.annotations.labels;
     match part {
-        Part::Environment(name) => Vec::from_iter(environment(spec).remove(name.as_str()).map(str::to_owned)),
+        Part::Environment(name) => {
+            environment(spec).remove(name.as_str()).map(str::to_owned).into_iter().collect::<Vec<_>>()
+        }
         Part::Label(key) => labels.get(key).into_iter().chain(container.labels.get(key)).cloned().collect(),
         Part::Image => vec![full_image(without_digest(&container.image))],
         Part::Command => [&container.command[..], &container.args].concat(),

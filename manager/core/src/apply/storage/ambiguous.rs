@@ -47,7 +47,7 @@ impl Project<'_> {
         let shared = new.flat_map(|(path, one)| {
             others.iter().filter(|other| has(other, path)).map(move |other| (path, one, *other))
         });
-        let shared = Vec::from_iter(shared);
+        let shared: Vec<_> = shared.into_iter().collect();
         if shared.is_empty() {
             return;
         }

@@ -114,10 +114,9 @@ impl<'a> Project<'a> {
         if !prunes && !self.members.iter().any(|member| self.is_starting(member)) {
             return;
         }
-        let ports = BTreeSet::from_iter(
-            self.members.iter().flat_map(|member| member.spec.ports()).filter_map(|port| port.published),
-        );
-        let written = BTreeSet::from_iter(self.members.iter().flat_map(|member| member.spec.task.written()));
+        let ports: BTreeSet<_> =
+            self.members.iter().flat_map(|member| member.spec.ports()).filter_map(|port| port.published).collect();
+        let written: BTreeSet<_> = self.members.iter().flat_map(|member| member.spec.task.written()).collect();
         for (node, container) in self.containers() {
             let successor = self.successor(container);
             let alike = self.members.iter().position(|member| is_alike(member, container));
@@ -154,7 +153,8 @@ impl<'a> Project<'a> {
                 (None, None, _) => {}
             }
         }
-        (self.result.query.project, self.result.query.written) = (self.stack.to_owned(), written);
+        self.result.query.project = self.stack.to_owned();
+        self.result.query.written = written;
     }
 
     /// Refuses a service that would take the container's volume to another node. A volume cannot move while a container
@@ -165,7 +165,8 @@ impl<'a> Project<'a> {
                 member.spec.task.writes_to(source) && member.storage.home.is_some_and(|home| home != node)
             };
             if let Some(member) = self.members.iter().position(leaves) {
-                let (name, node) = (&container.name, self.node_names([&node]));
+                let name = &container.name;
+                let node = self.node_names([&node]);
                 self.refuse(
                     member,
                     format!(
@@ -199,7 +200,8 @@ impl<'a> Project<'a> {
             }
             let exists = self.copies.keys().any(|name| new.is_in(name));
             if exists && container.is_running && matches!(new.kind, StorageKind::Anonymous(_)) {
-                let (container, stack) = (container.name.clone(), self.stack.to_owned());
+                let container = container.name.clone();
+                let stack = self.stack.to_owned();
                 self.starts_empty(position, &new.name, Beside::Container { container, stack });
             } else if !exists {
                 let old = format!("a volume of the container {}", container.name);

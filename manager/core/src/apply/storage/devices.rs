@@ -16,7 +16,7 @@ impl Project<'_> {
                 continue;
             }
             let having = self.facts.surveys.iter().filter(|(_, survey)| needed.is_subset(&survey.devices));
-            let mut nodes = BTreeSet::from_iter(having.map(|(node, _)| *node));
+            let mut nodes: BTreeSet<_> = having.map(|(node, _)| *node).into_iter().collect();
             // A recorded node stays eligible even if it reports no device now: it may be down, or its driver may be in
             // an upgrade.
             if member.present.as_ref().is_some_and(|present| devices(&present.spec) == needed) {
@@ -24,7 +24,7 @@ impl Project<'_> {
             }
             self.result.query.devices.extend(needed.clone());
             if nodes.is_empty() {
-                let names = listed(&Vec::from_iter(needed), "and");
+                let names = listed(&needed.into_iter().collect::<Vec<_>>(), "and");
                 let advice = "describe it in /etc/cdi on its node; NVIDIA's command is `nvidia-ctk cdi generate`";
                 self.refuse(position, format!("no node has the device {names}: {advice}"));
             } else {

@@ -18,8 +18,10 @@ use crate::apply::plan::{Ownership, ownership};
 pub(super) fn after_rollback(present: &ServiceSpec, earlier: &ServiceSpec) -> Vec<String> {
     let warning = |mount: &Mount| {
         let back = earlier.mounts().find(|back| back.target == mount.target)?;
-        let (from, to) = (Storage::of_mount(present, mount)?, Storage::of_mount(earlier, back)?);
-        let (service, target) = (&present.annotations.name, &mount.target);
+        let from = Storage::of_mount(present, mount)?;
+        let to = Storage::of_mount(earlier, back)?;
+        let service = &present.annotations.name;
+        let target = &mount.target;
         (from.key() != to.key()).then(|| {
             format!("service {service}: {target} returns to {}, without what was written to {}", to.name, from.name)
         })
@@ -36,16 +38,16 @@ impl Project<'_> {
     /// Looks for existing data that the user may expect in new storage. The members must already have their final
     /// specs.
     pub(super) fn find_data_left_behind(&mut self, wanted: &Wanted) {
-        let all = Vec::from_iter(self.members.iter().flat_map(|member| Storage::of_service(&member.spec)));
+        let all: Vec<_> = self.members.iter().flat_map(|member| Storage::of_service(&member.spec)).collect();
         let writes = |member: &Member| {
             let written = member.spec.mounts().filter(|mount| !mount.read_only);
-            Vec::from_iter(written.filter_map(|mount| Storage::of_mount(&member.spec, mount)))
+            written.filter_map(|mount| Storage::of_mount(&member.spec, mount)).collect::<Vec<_>>()
         };
-        let written = Vec::from_iter(self.members.iter().flat_map(writes));
+        let written: Vec<_> = self.members.iter().flat_map(writes).collect();
         let left = self.known.entries.iter().filter(|old| !is_among(old, &written));
-        let left = Vec::from_iter(left.filter_map(|old| Some((old, self.place_of_data(old)?))));
+        let left: Vec<_> = left.filter_map(|old| Some((old, self.place_of_data(old)?))).collect();
         let in_use = self.existing.iter().flat_map(|service| Storage::of_service(&service.spec));
-        let in_use = BTreeSet::from_iter(in_use.map(|storage| storage.key().to_owned()));
+        let in_use: BTreeSet<_> = in_use.map(|storage| storage.key().to_owned()).into_iter().collect();
         let has_left = |service: &String| {
             let last = self.last;
             !wanted.services.contains_key(service)
@@ -55,9 +57,11 @@ impl Project<'_> {
                     || last.is_none_or(|last| !last.services.contains_key(service))
                     || ownership("service", service, wanted, last) != Ownership::Foreign)
         };
-        let (mut found, mut paths, mut notes) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut paths = BTreeSet::new();
+        let mut notes = BTreeSet::new();
         for member in self.members.iter().filter(|member| !member.spec.may_start_empty()) {
-            let mounted = Vec::from_iter(Storage::of_service(&member.spec));
+            let mounted: Vec<_> = Storage::of_service(&member.spec).into_iter().collect();
             for mount in member.spec.mounts() {
                 let Some(new) = Storage::of_mount(&member.spec, mount) else { continue };
                 let own = MountPoint::of(&member.spec, mount);
@@ -114,7 +118,8 @@ impl Project<'_> {
                 "{name} starts empty; if Compose has left its data on a node, add --import {name}=NODE:/FOLDER"
             )),
             StorageKind::Volume(_) => {
-                let (own, end) = (format!("{}_", self.stack), format!("_{name}"));
+                let own = format!("{}_", self.stack);
+                let end = format!("_{name}");
                 let mut unused = self.copies.keys().filter(|other| !self.recorded_volumes.contains(*other));
                 unused.any(|other| other.ends_with(&end) && !other.starts_with(&own)).then(|| {
                     format!(
@@ -202,7 +207,8 @@ impl Project<'_> {
     /// A volume that is in no record of this stack, but whose name fits a new folder.
     fn similar_volume(&self, new: &Storage, all: &[Storage]) -> Option<Beside> {
         let StorageKind::Folder(own) = &new.kind else { return None };
-        let (inside, same) = (format!("{}-", folder_words(own, self.stack)?), format!("_{}", slug(&new.name)));
+        let inside = format!("{}-", folder_words(own, self.stack)?);
+        let same = format!("_{}", slug(&new.name));
         if below(".", &new.name).is_none() && self.copies.keys().any(|name| name.ends_with(&same)) {
             return Some(Beside::OtherStack);
         }

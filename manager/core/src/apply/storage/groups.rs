@@ -32,7 +32,9 @@ impl Group {
 
     /// `the volumes a and b, and the path /c`.
     fn storage(&self) -> String {
-        let (mut volumes, mut paths, mut network) = (Vec::new(), Vec::new(), None);
+        let mut volumes = Vec::new();
+        let mut paths = Vec::new();
+        let mut network = None;
         for tie in &self.ties {
             match &tie.storage {
                 Shared::Volume(name) | Shared::Memory(name) => volumes.push(name.clone()),
@@ -43,13 +45,15 @@ impl Group {
         let kinds = [("volume", volumes), ("path", paths)].into_iter().filter(|(_, names)| !names.is_empty());
         let plural = |names: &[String]| if names.len() == 1 { "" } else { "s" };
         let phrases = kinds.map(|(kind, names)| format!("the {kind}{} {}", plural(&names), listed(&names, "and")));
-        Vec::from_iter(phrases.chain(network)).join(", and ")
+        phrases.chain(network).collect::<Vec<_>>().join(", and ")
     }
 }
 
 impl Project<'_> {
     pub(super) fn place_groups(&mut self, ties: Vec<Tie>) {
-        let (mut open, mut questions, mut placed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut questions = Vec::new();
+        let mut placed = Vec::new();
         for group in self.groups(ties) {
             let first = group.members.first().copied().unwrap_or_default();
             if group.allowed.as_ref().is_some_and(BTreeSet::is_empty) {
@@ -95,7 +99,8 @@ impl Project<'_> {
         }
         let mut answers = self.state.fit(&questions).into_iter();
         for (group, place, first) in open {
-            let (names, storage) = (self.service_names(&group.members), group.storage());
+            let names = self.service_names(&group.members);
+            let storage = group.storage();
             match (answers.next(), place) {
                 (Some(GroupFit::Node(node)), _) => self.record(&group, Some(node)),
                 (Some(GroupFit::NoNodeFor(name, why)), None) if group.is_fixed() => {
@@ -120,11 +125,12 @@ impl Project<'_> {
     /// Removes the group's privileges if none of its nodes allows them. Placement then still finds a node, and the plan
     /// asks for the allowance on that node.
     fn drop_forbidden(&self, group: &mut ServiceGroup) {
-        let needs = Vec::from_iter(group.services.iter().flat_map(|spec| spec.task.allowances()));
+        let needs: Vec<_> = group.services.iter().flat_map(|spec| spec.task.allowances()).collect();
         let mut nodes = self.nodes.iter().filter(|node| group.nodes.is_empty() || group.nodes.contains(&node.id));
         if !nodes.any(|node| needs.iter().all(|what| node.grants(*what))) {
             for container in group.services.iter_mut().flat_map(|spec| &mut spec.task.containers) {
-                (container.privileges, container.host_options) = (None, None);
+                container.privileges = None;
+                container.host_options = None;
                 container.mounts.retain(|mount| !mount.is_docker_socket());
             }
         }
@@ -168,7 +174,8 @@ impl Project<'_> {
             let mut managers = self.managers_for_socket(&group.members);
             managers.retain(|node| group.allowed.as_ref().is_none_or(|allowed| allowed.contains(node)));
             if !managers.is_empty() {
-                (group.allowed, group.needs_manager) = (Some(managers), true);
+                group.allowed = Some(managers);
+                group.needs_manager = true;
             }
         }
         groups.into_values().collect()
@@ -241,7 +248,8 @@ impl Project<'_> {
     }
 
     fn describe(&self, group: &Group, node: Option<NodeId>) -> Option<String> {
-        let (names, is_one) = (self.service_names(&group.members), group.members.len() == 1);
+        let names = self.service_names(&group.members);
+        let is_one = group.members.len() == 1;
         let runs = if is_one { "runs" } else { "run together" };
         if group.ties.is_empty() {
             let nodes = self.node_names(group.allowed.as_ref()?);

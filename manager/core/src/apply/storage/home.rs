@@ -19,7 +19,8 @@ impl Project<'_> {
     pub(super) fn tie_host_network(&mut self) -> Vec<Tie> {
         let mut ties = Vec::new();
         for position in 0..self.members.len() {
-            let (member, users) = (&self.members[position], [position].into());
+            let member = &self.members[position];
+            let users = [position].into();
             if !is_on_host_network(&member.spec) || member.spec.mode != (ServiceMode::Replicated { replicas: 1 }) {
                 continue;
             }
@@ -56,7 +57,7 @@ impl Project<'_> {
                 && (node.spec.availability == Availability::Active || is_recorded)
                 && self.suits(members, node.id)
         };
-        let managers = BTreeSet::from_iter(self.nodes.iter().filter(suits).map(|node| node.id));
+        let managers: BTreeSet<_> = self.nodes.iter().filter(suits).map(|node| node.id).collect();
         let is_settled_elsewhere = member.present.as_ref().is_some_and(|present| {
             let is_unbound =
                 !present.spec.task.restarts_in_place && member.record().is_none_or(|own| own.nodes.is_empty());

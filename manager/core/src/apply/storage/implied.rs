@@ -58,8 +58,8 @@ impl Project<'_> {
         for (name, is_read_only) in &checkout.services[self.members[heir].name()].volumes_from {
             let Ok(from) = self.members.binary_search_by(|member| member.name().cmp(name)) else { continue };
             self.inherit(from, done, depth + 1);
-            let (mounts, relative) =
-                (Vec::from_iter(self.members[from].spec.mounts().cloned()), self.members[from].relative.clone());
+            let mounts: Vec<_> = self.members[from].spec.mounts().cloned().into_iter().collect();
+            let relative = self.members[from].relative.clone();
             let member = &mut self.members[heir];
             for mut mount in mounts.into_iter().filter(|mount| mount.kind != MountKind::Tmpfs) {
                 if member.spec.mounts().any(|own| clean_absolute(&own.target) == clean_absolute(&mount.target)) {
@@ -76,7 +76,8 @@ impl Project<'_> {
 }
 
 fn anonymous(target: String) -> Mount {
-    let (source, consistency) = (String::new(), String::new());
+    let source = String::new();
+    let consistency = String::new();
     Mount {
         kind: MountKind::Volume,
         source,
@@ -94,7 +95,8 @@ fn report_left_behind(member: &Member, kept: &BTreeSet<String>, facts: &Facts, r
     let Some(image) = member.present.as_ref().and_then(|present| present.spec.task.images().next()) else { return };
     let declared = facts.present.get(member.name()).cloned().flatten().unwrap_or_default();
     for mount in member.spec.mounts().filter(|mount| !mount.read_only && !kept.contains(&mount.target)) {
-        let (service, target) = (member.name().to_owned(), clean_absolute(&mount.target));
+        let service = member.name().to_owned();
+        let target = clean_absolute(&mount.target);
         let was_unnamed = match member.present_mount(&mount.target) {
             Some(present) => present.source.is_empty() && member.storage.anonymous.contains(&mount.target),
             None => {

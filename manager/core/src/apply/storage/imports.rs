@@ -15,7 +15,7 @@ impl Project<'_> {
     pub(super) fn add_import_sources(&mut self) {
         for (name, source) in &self.checkout.import_sources {
             let mounts_it = |member: &usize| self.members[*member].relative.values().any(|own| overlap(own, name));
-            let users = Vec::from_iter((0..self.members.len()).filter(mounts_it));
+            let users: Vec<_> = (0..self.members.len()).filter(mounts_it).collect();
             if let Some(first) = users.first()
                 && let Err(why) = self.add_import_source(name, source, &users)
             {
@@ -25,9 +25,11 @@ impl Project<'_> {
     }
 
     fn add_import_source(&mut self, name: &str, source: &ImportSource, users: &[usize]) -> Result<(), String> {
-        let (stack, host, path) = (self.stack, &source.node, clean_absolute(&source.path));
+        let stack = self.stack;
+        let host = &source.node;
+        let path = clean_absolute(&source.path);
         let named = self.nodes.iter().filter(|node| node.description.hostname == *host || node.id.to_string() == *host);
-        let [node] = Vec::from_iter(named.map(|node| node.id))[..] else {
+        let [node] = named.map(|node| node.id).into_iter().collect::<Vec<_>>()[..] else {
             return Err(format!("{host} is not the name of one node: see `skep node ls`"));
         };
         if is_system_path(&path, true) {
@@ -49,7 +51,8 @@ impl Project<'_> {
             }
             Some(_) | None => {}
         }
-        let (name, mounts) = (name.to_owned(), BTreeSet::new());
+        let name = name.to_owned();
+        let mounts = BTreeSet::new();
         self.known.entries.push(Storage { name, kind, origin: Origin::External, mounts, is_replaced: false });
         users.iter().for_each(|user| self.members[*user].restrict(&[node].into()));
         match self.facts.surveys.get(&node).map(|survey| survey.paths.get(&path)) {

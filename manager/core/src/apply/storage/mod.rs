@@ -219,7 +219,9 @@ impl<'a> Project<'a> {
                 copies.entry(name.clone()).or_default().insert(node.id);
             }
         }
-        let (stack, folders, result) = (wanted.name.as_str(), BTreeSet::new(), Resolved::default());
+        let stack = wanted.name.as_str();
+        let folders = BTreeSet::new();
+        let result = Resolved::default();
         // The plan refuses a stack whose document cannot be read.
         let known = known(state, stack).unwrap_or_default();
         Self {
@@ -283,7 +285,7 @@ impl<'a> Project<'a> {
     }
 
     fn service_names(&self, users: &BTreeSet<usize>) -> String {
-        listed(&Vec::from_iter(users.iter().map(|user| self.members[*user].name().to_owned())), "and")
+        listed(&users.iter().map(|user| self.members[*user].name().to_owned()).collect::<Vec<_>>(), "and")
     }
 
     /// Whether one of these members is new, or gets another record than it has.

@@ -84,7 +84,8 @@ impl Project<'_> {
     /// returns the nodes on which the path has been read, but only for a given `service` or for a folder of the
     /// checkout, which exists on one node.
     pub(super) fn recorded_nodes(&self, path: &str, service: Option<&str>) -> BTreeSet<NodeId> {
-        let (mut writing, mut reading) = (BTreeSet::new(), BTreeSet::new());
+        let mut writing = BTreeSet::new();
+        let mut reading = BTreeSet::new();
         for one in self.existing.iter().filter(|one| service.is_none_or(|name| name == one.spec.annotations.name)) {
             let record = one.spec.storage.as_deref();
             let imports = record.iter().flat_map(|record| &record.relative).map(|own| (own.import.clone(), true));
@@ -114,7 +115,8 @@ impl Project<'_> {
     }
 
     fn tie_path(&mut self, root: &str, one: &Use) -> Vec<Tie> {
-        let (having, filled) = (self.having(one, |_| true), self.having(one, |found| !found.is_empty));
+        let having = self.having(one, |_| true);
+        let filled = self.having(one, |found| !found.is_empty);
         let is_own = self.folders.iter().any(|folder| overlap(folder, root));
         let is_shared = !having.is_empty() && self.having(one, |found| !found.is_shared).is_empty();
         if is_shared || !(one.is_written || is_own) {
@@ -127,7 +129,7 @@ impl Project<'_> {
             || recorded.len() > 1
             || (recorded.is_empty() && self.exclude_each_other(&one.users));
         if !is_apart {
-            return Vec::from_iter(self.tie_to_node(root, one, recorded.first().copied()));
+            return self.tie_to_node(root, one, recorded.first().copied()).into_iter().collect::<Vec<_>>();
         }
         let users: Vec<usize> = one.users.iter().copied().filter(|user| !needs_several(user)).collect();
         let is_known = |spec: &ServiceSpec| spec.storage.is_some() || is_spread(spec);
@@ -158,7 +160,8 @@ impl Project<'_> {
             nodes.retain(|node| self.suits(&one.users, *node));
             Some(nodes).filter(|nodes| !nodes.is_empty())
         };
-        let (filled, having) = (self.having(one, |found| !found.is_empty), self.having(one, |_| true));
+        let filled = self.having(one, |found| !found.is_empty);
+        let having = self.having(one, |_| true);
         let own = self.checkout.node.filter(|_| self.folders.iter().any(|folder| overlap(folder, root)));
         let nodes = suitable(recorded.or(own).into_iter().collect()).or_else(|| suitable(filled.clone()));
         let is_known_empty = |node: &NodeId| self.facts.surveys.contains_key(node) && !filled.contains(node);
@@ -171,7 +174,7 @@ impl Project<'_> {
         }
         if recorded.or(own).is_none() {
             let silent = self.nodes.iter().map(|node| &node.id).filter(|node| !self.facts.surveys.contains_key(*node));
-            let silent = Vec::from_iter(silent.filter(|node| self.suits(&one.users, **node)));
+            let silent: Vec<_> = silent.filter(|node| self.suits(&one.users, **node)).into_iter().collect();
             if filled.is_empty() && !silent.is_empty() {
                 self.starts_empty(*one.users.first()?, root, Beside::SilentNodes(self.node_names(silent)));
             }

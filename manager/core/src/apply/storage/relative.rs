@@ -267,7 +267,8 @@ impl Project<'_> {
     }
 
     fn rewrite(&mut self, position: usize, trees: &Trees) {
-        let (stack, member) = (self.stack, &mut self.members[position]);
+        let stack = self.stack;
+        let member = &mut self.members[position];
         let mut mounts = std::mem::take(member.mounts_mut());
         let targets: BTreeSet<String> = mounts.iter().map(|mount| mount.target.trim_end_matches('/').into()).collect();
         let mut further = Vec::new();
@@ -332,18 +333,23 @@ fn place(mount: &mut Mount, path: &str, trees: &Trees, stack: &str) -> RelativeM
         Some((rest, Place::Folder(folder))) => {
             let source = format!("{folder}{rest}");
             if mount.host_path() != Some(&source) {
-                (mount.kind, mount.source, mount.volume) = (MountKind::Bind, source, None);
+                mount.kind = MountKind::Bind;
+                mount.source = source;
+                mount.volume = None;
             }
             return record;
         }
         Some((rest, Place::Volume { name, import })) => {
             record.import.clone_from(import);
-            let (subpath, labels) = (format!("{CONTENT}{rest}"), [(STACK_LABEL.to_owned(), stack.to_owned())].into());
+            let subpath = format!("{CONTENT}{rest}");
+            let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
             (name.clone(), VolumeOptions { subpath, labels, ..VolumeOptions::default() })
         }
         None => (String::new(), VolumeOptions::default()),
     };
-    (mount.kind, mount.source, mount.bind) = (MountKind::Volume, source, None);
+    mount.kind = MountKind::Volume;
+    mount.source = source;
+    mount.bind = None;
     // A bind mount hides the image's files at its target, so the volume that replaces it must not copy them.
     mount.volume = Some(VolumeOptions { no_copy: true, ..options });
     record

@@ -81,13 +81,15 @@ impl Project<'_> {
     /// Reports a loss if new constraints take a service off the nodes that have its per-node volume, which may not move
     /// with it.
     fn check_reach(&mut self, name: &str, user: usize) {
-        let (member, alone) = (&self.members[user], [user].into());
+        let member = &self.members[user];
+        let alone = [user].into();
         let is_moved = member.present.as_ref().is_some_and(|present| {
             constraints(&present.spec) != constraints(&member.spec)
                 && present.spec.mounts().any(|mount| mount.source == name)
         });
         let had = member.present.iter().flat_map(|present| self.nodes_of(present));
-        let had = Vec::from_iter(had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))));
+        let had: Vec<_> =
+            had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))).into_iter().collect();
         if is_moved && !had.is_empty() && !had.iter().any(|node| self.suits(&alone, *node)) {
             let beside = Beside::OutOfReach { node: self.node_names(&had), services: self.service_names(&alone) };
             self.starts_empty(user, name.strip_prefix(&format!("{}_", self.stack)).unwrap_or(name), beside);

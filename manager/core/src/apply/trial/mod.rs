@@ -26,7 +26,7 @@ pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<
 pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
     let mut trial = state.trial();
     let all = std::mem::take(changes);
-    let counts = Vec::from_iter(all.chunk_by(Change::is_like).map(<[Change]>::len));
+    let counts: Vec<_> = all.chunk_by(Change::is_like).map(<[Change]>::len).into_iter().collect();
     let mut all = all.into_iter();
     for alike in counts.into_iter().map(|count| all.by_ref().take(count).collect()) {
         // Later kinds of changes would only show the consequences of a refusal.
@@ -55,8 +55,8 @@ fn order(steps: &mut [Step], trial: &dyn Trial) {
         networks.sort_by_key(|step| matches!(step, Step::MakeNetwork { spec, .. } if spec.ipam.is_empty()));
     }
     if steps.iter().any(|step| matches!(step, Step::RemoveService { .. })) {
-        let rivals =
-            BTreeSet::from_iter(steps.iter().filter_map(Step::written).flat_map(|(_, spec)| trial.rivals(spec)));
+        let rivals: BTreeSet<_> =
+            steps.iter().filter_map(Step::written).flat_map(|(_, spec)| trial.rivals(spec)).collect();
         steps.sort_by_key(|step| !matches!(step, Step::RemoveService { name, .. } if rivals.contains(name)));
     }
 }
@@ -65,7 +65,9 @@ fn order(steps: &mut [Step], trial: &dyn Trial) {
 /// others succeed, because it may need a port that another change frees.
 fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut dyn Trial) -> Result<(), Vec<Refusal>> {
     loop {
-        let (count, mut deferred, mut errors) = (left.len(), BTreeSet::new(), Vec::new());
+        let count = left.len();
+        let mut deferred = BTreeSet::new();
+        let mut errors = Vec::new();
         for change in std::mem::take(&mut left) {
             if !change.dependencies().any(|name| deferred.contains(name)) {
                 match execute(&change, trial) {

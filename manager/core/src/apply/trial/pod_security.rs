@@ -11,8 +11,8 @@ use skep_proto::model::stack::wanted::Wanted;
 /// Judges the workloads that get new pods, by their namespace's labels in the cluster and in the files.
 /// Returns warnings.
 pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
-    let manifests =
-        BTreeMap::from_iter(wanted.objects.iter().filter_map(|one| Some((one.service.as_ref()?, &one.document))));
+    let manifests: BTreeMap<_, _> =
+        wanted.objects.iter().filter_map(|one| Some((one.service.as_ref()?, &one.document))).collect();
     let mut warnings = Vec::new();
     for step in &plan.steps {
         let name = match step {

@@ -14,7 +14,8 @@ pub fn add_to(
     wanted: &Wanted,
     (before, after): (&dyn ClusterState, &dyn ClusterState),
 ) -> Vec<String> {
-    let (mut warnings, mut lacking) = (Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
+    let mut lacking = Vec::new();
     for step in &plan.steps {
         let (Step::MakeService { name, .. } | Step::ChangeService { name, .. } | Step::RemoveService { name, .. }) =
             step
@@ -55,5 +56,5 @@ pub fn add_to(
 }
 
 fn words<'a>(all: impl Iterator<Item = &'a Allowance>) -> String {
-    Vec::from_iter(BTreeSet::from_iter(all).into_iter().map(|what| what.as_str())).join(",")
+    all.into_iter().collect::<BTreeSet<_>>().into_iter().map(|what| what.as_str()).collect::<Vec<_>>().join(",")
 }

@@ -17,7 +17,9 @@ const MOMENT: Duration = Duration::from_secs(20);
 fn web(world: &mut World, failure_action: FailureAction, on: &str) -> ServiceId {
     let id = world.add_service("web", ONE, |spec| {
         spec.task.containers[0].image = "1".into();
-        spec.annotations.labels.extend((!on.is_empty()).then(|| (DEPENDS_ON_LABEL.into(), on.into())));
+        if !on.is_empty() {
+            spec.annotations.labels.push((DEPENDS_ON_LABEL.into(), on.into()));
+        }
         spec.update = Some(UpdateConfig { failure_action, order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
     });
     world.settle();
@@ -55,7 +57,7 @@ fn deploy(world: &mut World, id: ServiceId, image: &str, steps: &[&str]) {
 /// The image of each running task, and the command of a step.
 fn running(world: &World, id: ServiceId) -> Vec<String> {
     let shown = |task: Task| [&*task.spec.containers[0].image, &task.spec.containers[0].args.concat()].join(" ");
-    let mut all = Vec::from_iter(world.running(id).into_iter().map(|task| shown(task).trim().to_owned()));
+    let mut all: Vec<_> = world.running(id).into_iter().map(|task| shown(task).trim().to_owned()).collect();
     all.sort();
     all
 }

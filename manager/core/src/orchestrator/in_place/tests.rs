@@ -64,7 +64,8 @@ fn newest(world: &World, id: ServiceId) -> Task {
 }
 
 fn report(world: &mut World, id: ServiceId, pod: PodStatus, reason: Option<Reason>) {
-    let (task, state) = (newest(world, id), world.view());
+    let task = newest(world, id);
+    let state = world.view();
     let reached = task.status.state.max(TaskState::Starting);
     let status = TaskStatus { state: reached, pod: Some(pod), reason, ..task.status };
     world.apply(state.report_status(state.reference(task.id).unwrap(), &status).unwrap());
@@ -210,7 +211,7 @@ fn a_task_with_data_that_is_starting_outlives_the_silence_of_its_node() {
         world.settle();
     }
     let wanted = world.tasks(id).into_iter().filter(|task| task.desired <= TaskState::Running);
-    assert_eq!(Vec::from_iter(wanted.map(|task| task.id)), [converting.id]);
+    assert_eq!(wanted.map(|task| task.id).into_iter().collect::<Vec<_>>(), [converting.id]);
 }
 
 #[test]
@@ -235,7 +236,7 @@ fn a_task_in_a_shared_network_follows_its_owner_and_its_replacements_are_no_fail
     world.settle();
     let wanted = world.tasks(torrent).into_iter().filter(|task| task.desired == TaskState::Running);
     assert_eq!(
-        Vec::from_iter(wanted.filter(|task| !task.status.state.is_terminal()).map(|task| task.node)),
+        wanted.filter(|task| !task.status.state.is_terminal()).map(|task| task.node).into_iter().collect::<Vec<_>>(),
         [Some(other)]
     );
 }

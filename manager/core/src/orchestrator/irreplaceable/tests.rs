@@ -51,7 +51,8 @@ fn a_task_outlives_the_absence_of_its_node_whichever_filter_refuses_the_other_no
         (publish_on_host as fn(&mut ServiceSpec), "host-mode port"),
     ] {
         let (mut world, id) = settled(4, 4, change);
-        let (before, task) = (running(&world, id), world.running(id).remove(0));
+        let before = running(&world, id);
+        let task = world.running(id).remove(0);
         set_state(&mut world, &[task.node.unwrap()], NodeState::Down);
         assert!(why_kept(&world.view(), task.id).is_some_and(|reason| reason.to_string().contains(why)), "{why}");
         set_state(&mut world, &[task.node.unwrap()], NodeState::Ready);
@@ -86,7 +87,8 @@ fn an_update_keeps_its_parallelism_and_order_when_a_lost_node_returns() {
     for (order, parallelism, least) in [(StopFirst, 1, 3), (StopFirst, 2, 2), (StopFirst, 0, 0), (StartFirst, 1, 4)] {
         let config = UpdateConfig { parallelism, order, ..UpdateConfig::default() };
         let (mut world, id) = settled(1, 4, |spec| spec.update = Some(config));
-        let (before, node) = (running(&world, id), world.running(id)[0].node.unwrap());
+        let before = running(&world, id);
+        let node = world.running(id)[0].node.unwrap();
         set_state(&mut world, &[node], NodeState::Down);
         world.update_service(id, |service| service.spec.task.containers[0].args = vec!["next".into()]);
         world.settle();
@@ -114,7 +116,7 @@ fn a_node_with_a_full_disk_is_no_reason_to_stop_a_task() {
 fn of_two_lost_tasks_only_the_one_that_gets_the_last_room_is_stopped() {
     let (mut world, id) = settled(3, 2, reserve_most);
     let before = world.running(id);
-    let lost = Vec::from_iter(before.iter().filter_map(|task| task.node));
+    let lost: Vec<_> = before.iter().filter_map(|task| task.node).collect();
     set_state(&mut world, &lost, NodeState::Down);
     let stopped = world.tasks(id).into_iter().filter(|task| task.desired == TaskState::Shutdown);
     assert_eq!(stopped.count(), 1);
@@ -163,5 +165,5 @@ fn a_replacement_that_has_failed_is_dropped_when_the_node_returns() {
     world.end(&next, TaskState::Failed, "no space left");
     set_state(&mut world, &[old.node.unwrap()], NodeState::Ready);
     let wanted = world.tasks(id).into_iter().filter(|task| task.desired <= TaskState::Running);
-    assert_eq!(Vec::from_iter(wanted.map(|task| task.id)), [old.id]);
+    assert_eq!(wanted.map(|task| task.id).into_iter().collect::<Vec<_>>(), [old.id]);
 }

@@ -63,7 +63,7 @@ fn a_member_is_replaced_when_an_operator_says_that_its_node_is_off() {
             world.update_node(task.node.unwrap(), |node| node.spec.annotations.labels.extend([taint.label()]));
         },
         |world, task| world.apply(Change::delete(&**world.view().nodes().get(task.node.unwrap()).unwrap())),
-        |world, task| drop(world.propose(Vec::from_iter(abandon(&world.view(), task.id)))),
+        |world, task| drop(world.propose(abandon(&world.view(), task.id).into_iter().collect::<Vec<_>>())),
     ];
     for say in ways {
         let (mut world, id, first) = member();
@@ -91,7 +91,7 @@ fn no_other_change_gives_a_lost_member_a_second_holder() {
         },
         |world, id, task| {
             let stop = revision::stop_task(&world.view(), task.id, &mut Env { now: world.now, rng: &mut rand::rng() });
-            world.propose(Vec::from_iter(stop));
+            world.propose(stop.into_iter().collect::<Vec<_>>());
             id
         },
         |world, id, _| {

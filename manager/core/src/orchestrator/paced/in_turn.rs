@@ -21,7 +21,8 @@ pub fn plan(
     env: &mut Env<'_>,
     plan: &mut Plan,
 ) {
-    let (service, order) = (input.service, Order::of(&input.service.spec));
+    let service = input.service;
+    let order = Order::of(&input.service.spec);
     let is_global = service.spec.mode == ServiceMode::Global;
     let (wanted, unavailable) = match service.spec.mode {
         ServiceMode::Replicated { replicas } => (replicas as usize, pace.unavailable.rounded_down(replicas)),
@@ -31,7 +32,8 @@ pub fn plan(
     };
     let surge = pace.surge.rounded_up(wanted as u64);
     let width = unavailable.max(surge).max(1) as usize;
-    let (is_up, serves) = (|slot: &OccupiedSlot<'_>| is_up(input, slot), |slot: &OccupiedSlot<'_>| serves(input, slot));
+    let is_up = |slot: &OccupiedSlot<'_>| is_up(input, slot);
+    let serves = |slot: &OccupiedSlot<'_>| serves(input, slot);
     let spare = width.saturating_sub(wanted.saturating_sub(slots.iter().filter(|slot| serves(slot)).count()));
     if !hand_over(input, slots, spare, plan) {
         return;
@@ -49,7 +51,8 @@ pub fn plan(
     if !progress::record(input, pace, stage, wanted, env.now, plan) {
         return;
     }
-    let (down, mut count) = (outdated.iter().filter(|slot| !is_up(slot)).count(), width.saturating_sub(pending));
+    let down = outdated.iter().filter(|slot| !is_up(slot)).count();
+    let mut count = width.saturating_sub(pending);
     if order.members.is_some() {
         outdated.reverse();
     }
@@ -98,7 +101,8 @@ fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, pl
     for slot in slots.iter().filter(|slot| !slot.occupant.older.is_empty()) {
         let Some(next) = slot.newest() else { continue };
         let earlier = || slot.slot.tasks().filter(|(_, row)| row.is_running() && row.spec_version != next.spec_version);
-        let (stops, is_outdated) = (update::handover(input, slot), slot.is_outdated(input.service));
+        let stops = update::handover(input, slot);
+        let is_outdated = slot.is_outdated(input.service);
         let cost = usize::from(!stops.is_empty() && serves(input, slot) && !is_up(input, slot));
         // The API shows a member's successor in place of the member, so the successor must not be left waiting.
         if Order::of(&input.service.spec).members.is_some()

@@ -41,7 +41,8 @@ fn next_status(
     now: Timestamp,
     plan: &mut Plan,
 ) -> Option<Group> {
-    let (service, state) = (input.service, state_of(input));
+    let service = input.service;
+    let state = state_of(input);
     let is_rollback = matches!(state, Some(RollbackStarted | RollbackPaused));
     let (what, running, late, done) = match is_rollback {
         true => ("rollback", RollbackStarted, RollbackPaused, RollbackCompleted),

@@ -33,8 +33,8 @@ pub fn plan<'a>(
 ) {
     // Changes to the number of slots come first.
     let (Some(pace), true) = (Pace::of(input.service), plan.groups.is_empty()) else { return };
-    let slots = Vec::from_iter(slots);
-    let pods = Vec::from_iter(slots.iter().flat_map(|slot| pods_of(input, slot)));
+    let slots: Vec<_> = slots.into_iter().collect();
+    let pods: Vec<_> = slots.iter().flat_map(|slot| pods_of(input, slot)).collect();
     let may_step = progress::record(input, pace, Stage::Replacing, slots.len(), env.now, plan);
     if may_step && Order::of(&input.service.spec).partition.is_none() {
         plan.groups = step(input, pace, &pods, slots.len(), env);
@@ -67,7 +67,7 @@ fn pods_of<'a>(input: &Input<'_>, slot: &Slot<'a>) -> Vec<Pod<'a>> {
 /// Adds new pods up to the surge, or else removes the old ones that can be spared.
 fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &mut Env<'_>) -> Vec<Group> {
     let (new, mut old): (Vec<_>, Vec<_>) = pods.iter().partition(|pod| pod.version == input.service.spec_version);
-    let mut moved = BTreeSet::from_iter(new.iter().map(|pod| pod.slot));
+    let mut moved: BTreeSet<_> = new.iter().map(|pod| pod.slot).collect();
     old.sort_by_key(|pod| (pod.is_available, pod.version, !moved.contains(&pod.slot)));
     let mut create = |pod: &Pod<'_>| input.create(Creation::in_slot(pod.slot, Start::Now, Vec::new()), env);
     let room = replicas.saturating_add(pace.surge.rounded_up(replicas as u64) as usize).saturating_sub(pods.len());
@@ -80,7 +80,8 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
     // If `maxUnavailable` is zero only through rounding, one pod may make room for a successor that needs its node.
     let may_yield = !matches!(pace.unavailable, Amount::Pods(0) | Amount::Percent(0));
     if spare == 0 && may_yield && pods.iter().filter(|pod| pod.is_available).count() >= replicas {
-        let successors = BTreeMap::from_iter(new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))));
+        let successors: BTreeMap<_, _> =
+            new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))).collect();
         old.retain(|pod| {
             let pair = successors.get(&pod.slot).zip(pod.tasks.newest_live());
             pair.is_some_and(|(next, present)| needs_room_of(input.state, next, present, false))
@@ -91,7 +92,7 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
     pods.iter().for_each(|pod| *left.entry(pod.slot).or_default() += 1);
     let remove = |pod: &Pod<'_>| {
         let is_last = *left.entry(pod.slot).and_modify(|count| *count -= 1).or_default() == 0;
-        Vec::from_iter(pod.tasks.stop().chain(is_last.then(|| create(pod)))).into()
+        pod.tasks.stop().chain(is_last.then(|| create(pod))).collect::<Vec<_>>().into()
     };
     old.into_iter().take(spare).map(remove).collect()
 }

@@ -87,7 +87,8 @@ impl Workload {
     fn after(&mut self, seconds: u64) -> String {
         self.world.pass(Duration::from_secs(seconds));
         loop {
-            let (state, mut reports) = (self.world.view(), self.world.agent_reports());
+            let state = self.world.view();
+            let mut reports = self.world.agent_reports();
             if reports.is_empty() {
                 return self.pods().iter().map(|task| task.spec.containers[0].image.as_str()).collect();
             }
@@ -126,7 +127,7 @@ impl Workload {
     fn delete(&mut self, pod: usize) -> String {
         let mut env = Env { now: self.world.now, rng: &mut rand::rng() };
         let group = revision::stop_task(&self.world.view(), self.pods()[pod].id, &mut env);
-        self.world.propose(Vec::from_iter(group));
+        self.world.propose(group.into_iter().collect::<Vec<_>>());
         self.after(0)
     }
 

@@ -275,7 +275,8 @@ fn a_start_first_update_that_keeps_failing_respects_the_restart_delay() {
     world.settle();
     change_args(&mut world, id, "broken");
     let version = world.service(id).unwrap().spec_version;
-    let (mut failures, begin) = (0, world.now);
+    let mut failures = 0;
+    let begin = world.now;
     while world.now.since(begin) < Duration::from_secs(21) {
         let mut groups = world.plans().groups;
         groups.extend(world.agent_reports());

@@ -89,8 +89,10 @@ fn each_web_server_gets_a_cache_of_its_own() {
 fn nodes_with_the_same_value_are_one_place_and_those_without_the_label_are_none() {
     let mut world = world();
     run(&mut world, "shop/db", 1, on("a1"));
-    let (with, without) = (near(term("db", "zone")), apart(term("db", "zone")));
-    let (with, without) = (run(&mut world, "shop/with", 4, with), run(&mut world, "shop/without", 4, without));
+    let with = near(term("db", "zone"));
+    let without = apart(term("db", "zone"));
+    let with = run(&mut world, "shop/with", 4, with);
+    let without = run(&mut world, "shop/without", 4, without);
     assert_eq!([with, without].map(|id| world.nodes_of(id)), ["a1 a1 a2 a2", "b1 b1 c1 c1"]);
 }
 

@@ -41,7 +41,8 @@ fn all(world: &World, ids: [ServiceId; 2]) -> Vec<Task> {
 }
 
 fn make_unready(world: &mut World, task: &Task) {
-    let (state, pod) = (world.view(), Some(TaskPhase::Unready.into()));
+    let state = world.view();
+    let pod = Some(TaskPhase::Unready.into());
     let status = TaskStatus { pod, ..TaskStatus::new(TaskState::Running, world.now) };
     world.apply(state.report_status(state.reference(task.id).unwrap(), &status).unwrap());
 }

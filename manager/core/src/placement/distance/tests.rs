@@ -24,7 +24,8 @@ fn avoiding(world: &mut World, path: &str, replicas: u64, terms: &[(u32, &str, &
     let id = world.add_workload(path, replicas, |_| {});
     let (namespace, _) = path.split_once('/').unwrap();
     let terms = terms.iter().map(|(weight, name, key)| {
-        let (pods, namespaces) = (Some(Selector::of_labels(app(name))), vec![namespace.to_owned()]);
+        let pods = Some(Selector::of_labels(app(name)));
+        let namespaces = vec![namespace.to_owned()];
         WeightedTerm {
             weight: *weight,
             term: PodTerm { pods, namespaces, topology_key: (*key).into(), ..PodTerm::default() },
@@ -80,7 +81,7 @@ fn members_on_one_node_are_reported_once_another_node_can_take_one() {
     world.settle();
     assert_eq!(crowded(&world.view()), []);
     world.update_node(nodes[1], |node| node.spec.availability = Availability::Active);
-    let found =
-        Vec::from_iter(crowded(&world.view()).into_iter().map(|one| (one.name, one.beside, [one.node, one.free])));
+    let found: Vec<_> =
+        crowded(&world.view()).into_iter().map(|one| (one.name, one.beside, [one.node, one.free])).collect();
     assert_eq!(found, [("db-1".into(), "db-0".into(), nodes)]);
 }

@@ -54,7 +54,9 @@ impl State {
         }
         // The attachment of a plain container needs no scheduling and no start.
         row.state = if self.attached(task.handle()).is_some() { TaskState::Running } else { TaskState::Pending };
-        (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
+        row.status_ms = context.at.0;
         // Store the IPv6 address first, because `write` reads it to update the indexes. It does not count for the old
         // row, which names no network.
         if let Some(address) = address6 {
@@ -78,7 +80,9 @@ impl State {
         self.check_room(&row, to)?;
         row.node = Some(to);
         row.state = TaskState::Assigned;
-        (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
+        row.status_ms = context.at.0;
         let extra = self.without_text(task.handle());
         self.write(context, task.handle(), Some(row), extra);
         Ok(())

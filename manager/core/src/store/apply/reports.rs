@@ -32,7 +32,8 @@ impl State {
             return;
         }
         row.mesh = address;
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         self.write(context, task.handle(), Some(row), Extra::Keep);
     }
 
@@ -60,14 +61,18 @@ impl State {
         };
         row.state = state;
         row.exit = exit.unwrap_or(row.exit);
-        (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, at_ms);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
+        row.status_ms = at_ms;
         let Observed { message, error, host_ports, ref codes } = *observed;
         let is_plain = message.is_empty() && error.is_empty() && host_ports.is_empty() && codes.is_empty();
         let extra = if is_plain && started_ms == 0 {
             self.without_text(task.handle())
         } else {
             let mut extra = self.extra_of(task.handle());
-            (extra.message, extra.error, extra.codes) = (message.to_owned(), error.to_owned(), codes.clone());
+            extra.message = message.to_owned();
+            extra.error = error.to_owned();
+            extra.codes = codes.clone();
             extra.started_ms = started_ms;
             if !host_ports.is_empty() {
                 extra.host_ports = host_ports.to_vec();
@@ -84,7 +89,8 @@ impl State {
         if observed.error.is_empty() || is_known || !self.rules().records_late_errors {
             return;
         }
-        (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
+        extra.error = observed.error.to_owned();
+        extra.codes.reason = observed.codes.reason.clone();
         row.version = context.index;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }
@@ -108,11 +114,13 @@ impl State {
         if self.rules().dates_readiness && !self.is_ready(task.handle()) && observed.codes.is_ready() {
             row.updated_ms = context.at.0;
         }
-        (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());
+        extra.message = observed.message.to_owned();
+        extra.codes.pod = observed.codes.pod.clone();
         if self.spec_of(&row).is_some_and(|spec| spec.task.restarts_in_place) {
             // A task that restarts in place loses its reason when it is ready again, and an update monitors it from
             // that time.
-            (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
+            extra.error = observed.error.to_owned();
+            extra.codes.reason = observed.codes.reason.clone();
             row.updated_ms = context.at.0;
         }
         row.version = context.index;

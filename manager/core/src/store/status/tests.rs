@@ -38,7 +38,8 @@ fn running(phase: TaskPhase, started_at: u64) -> TaskStatus {
 }
 
 fn is_ready(world: &World, id: ServiceId) -> bool {
-    let (state, task) = (world.view(), placed(world, id));
+    let state = world.view();
+    let task = placed(world, id);
     assert_eq!(state.is_ready(state.reference(task.id).unwrap().handle()), task.is_ready());
     task.is_ready()
 }
@@ -80,7 +81,8 @@ fn a_pod_whose_status_is_absent_or_unreadable_is_not_ready() {
 #[test]
 fn without_codes_digests_and_records_are_those_of_0_3_0() {
     let extra = TaskExtra { start_ms: 1, message: "ready".into(), error: "no".into(), ..TaskExtra::default() };
-    let (no_times, none) = (Vec::<u64>::new(), Vec::<HostPort>::new());
+    let no_times = Vec::<u64>::new();
+    let none = Vec::<HostPort>::new();
     let fields = (1u64, 0u64, &no_times, "ready", "no", &none, &none);
     assert_eq!(digest::of(Domain::Extra, 7u32, &extra), digest::of(Domain::Extra, 7u32, fields));
     assert_eq!(postcard::to_vec(&extra).unwrap(), postcard::to_vec(&fields).unwrap());

@@ -144,10 +144,14 @@ impl<'a> Attempt<'a> {
                 record.leftovers.push(Leftover { node: to, epoch: self.epoch, keep, has_diverged: false });
             }
             record.interrupted |= phase == MovePhase::Stopping;
-            (record.epoch, record.moving) = (epoch, next);
+            record.epoch = epoch;
+            record.moving = next;
         };
         self.group.change(|record| match step {
-            Step::Copy => (record.epoch, record.moving) = (epoch, enter(MovePhase::Copying)),
+            Step::Copy => {
+                record.epoch = epoch;
+                record.moving = enter(MovePhase::Copying);
+            }
             Step::Stop => record.moving = enter(MovePhase::Stopping),
             Step::Commit => self.commit(record, epoch),
             Step::Wait => abort(record, true, enter(MovePhase::Waiting)),
@@ -164,6 +168,8 @@ impl<'a> Attempt<'a> {
     fn commit(&self, record: &mut ClusterVolume, epoch: u64) {
         record.leftovers.push(Leftover { node: record.owner, epoch: self.epoch, keep: true, has_diverged: false });
         hand_over(self.group.state, record, self.moving.to, epoch, Data::Continued);
-        (record.moving, record.failure, record.interrupted) = (None, None, false);
+        record.moving = None;
+        record.failure = None;
+        record.interrupted = false;
     }
 }

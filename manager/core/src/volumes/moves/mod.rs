@@ -63,7 +63,7 @@ impl Planner for Moves {
     fn touched(&self, touched: &Touched, state: &State) -> Vec<()> {
         let is_due = touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Service | Kind::ClusterVolume))
             || self.watches_tasks;
-        Vec::from_iter((is_due && state.volumes().handles() > 0).then_some(()))
+        (is_due && state.volumes().handles() > 0).then_some(()).into_iter().collect()
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
@@ -90,7 +90,8 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     }
     // Plan each group only once. Each of its records would give a different reason for the failure, and overwrite the
     // reason of the record before it.
-    let (mut seen, mut followed) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut followed = BTreeSet::new();
     for record in state.volumes().values() {
         if let Some(tidied) = tidy(state, record, now, &mut round.plan) {
             round.plan.groups.push(Group::of(Change::update(&tidied)));
@@ -149,7 +150,8 @@ impl<'a> Round<'a> {
 
     /// Begins the move of volumes that have to leave, or records why that is not possible.
     fn follow(&mut self, group: &VolumeGroup<'a>, attempts: &[Attempt<'a>]) {
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         let failure = group.records.iter().find_map(|record| record.failure.as_ref());
         if let Some(MoveFailure { attempts: failed @ 1.., at, .. }) = failure {
             if *failed >= ATTEMPTS {

@@ -35,13 +35,13 @@ impl World {
         let state = self.view();
         let accepted =
             request::begin(&state, volume, None, state.nodes().get(self.named(to)).unwrap(), &mut rand::rng());
-        self.propose(Vec::from_iter(accepted?.changes));
+        self.propose(accepted?.changes.into_iter().collect::<Vec<_>>());
         self.settle();
         Ok(())
     }
 
     fn cancel(&mut self) -> Result<(), MoveError> {
-        self.propose(Vec::from_iter(request::cancel(&self.view(), "data", None)?.changes));
+        self.propose(request::cancel(&self.view(), "data", None)?.changes.into_iter().collect::<Vec<_>>());
         self.settle();
         Ok(())
     }
@@ -84,7 +84,9 @@ impl World {
                         VolumeRole::Retire | VolumeRole::Discard | VolumeRole::SetAside => TransferStage::Retired,
                     };
                     description.local_volumes.retain(|name| *name != volume.name);
-                    description.local_volumes.extend((stage == TransferStage::Received).then(|| volume.name.clone()));
+                    if stage == TransferStage::Received {
+                        description.local_volumes.push(volume.name.clone());
+                    }
                     let error = error.unwrap_or_default().to_owned();
                     description
                         .transfers
@@ -156,7 +158,8 @@ fn a_volume_moves_only_to_where_the_affinity_of_its_pod_allows() {
     let mut world = world();
     let id = world.add_workload("shop/db", 1, |spec| {
         claim("data")(spec);
-        let (pods, topology_key) = (Some(Selector::of_labels(app("web"))), "kubernetes.io/hostname".into());
+        let pods = Some(Selector::of_labels(app("web")));
+        let topology_key = "kubernetes.io/hostname".into();
         let term = PodTerm { pods, namespaces: vec!["shop".into()], topology_key, ..PodTerm::default() };
         details(spec).pod_anti_affinity.push(term);
     });
@@ -329,7 +332,8 @@ fn a_node_sends_two_at_a_time_and_targets_have_room_for_all_that_come() {
     });
     for node in ["n2", "n3"].map(|node| world.named(node)) {
         world.update_node(node, |node| {
-            (node.spec.availability, node.description.memory) = (Availability::Active, memory / 2)
+            node.spec.availability = Availability::Active;
+            node.description.memory = memory / 2;
         });
     }
     world.set_availability("n1", Availability::Drain);

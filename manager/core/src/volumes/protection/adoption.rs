@@ -35,7 +35,9 @@ pub(super) fn adopt(round: &mut Round<'_>) {
         round.change(vec![record], |record| {
             record.leftovers.retain(|left| left.node != node);
             record.leftovers.push(Leftover { node: record.owner, epoch: taken, keep: true, has_diverged: true });
-            (record.moving, record.recovery, record.interrupted) = (None, None, true);
+            record.moving = None;
+            record.recovery = None;
+            record.interrupted = true;
             hand_over(state, record, node, epoch, Data::Replaced);
         });
     }

@@ -28,7 +28,8 @@ const RETRY: Duration = Duration::from_secs(300);
 /// # Errors
 /// [`ScheduleError`].
 pub fn calendar(schedule: &str, time_zone: &str) -> Result<Option<Calendar>, ScheduleError> {
-    let (times, time_zone) = (schedule.to_owned(), time_zone.to_owned());
+    let times = schedule.to_owned();
+    let time_zone = time_zone.to_owned();
     let whole = Schedule { times, time_zone, concurrency: Concurrency::Forbid, deadline: None, is_suspended: false };
     (!schedule.is_empty()).then(|| Calendar::of(&whole)).transpose()
 }
@@ -95,7 +96,8 @@ fn prepare<'a>(
     group.records.retain(|other| other.id == record.id || (verification.is_none() && plan(other) == plan(record)));
     group.records.iter().try_for_each(|member| check_member(state, member))?;
     let hooks = if verification.is_none() { hooks(group.services()) } else { Vec::new() };
-    let (target, (moment, stack, live)) = (targets::find(state, target)?.name.clone(), Default::default());
+    let target = targets::find(state, target)?.name.clone();
+    let (moment, stack, live) = Default::default();
     Ok((group.records, BackupRun { sequence, target, requested: false, verification, hooks, moment, stack, live }))
 }
 
@@ -128,8 +130,8 @@ fn add_siblings<'a>(state: &'a State, records: &mut Vec<&'a ClusterVolume>, run:
             records.push(other);
         }
     }
-    (run.hooks, run.moment) =
-        (hooks(VolumeGroup { state, records: records.clone() }.services()), first_moment(records));
+    run.hooks = hooks(VolumeGroup { state, records: records.clone() }.services());
+    run.moment = first_moment(records);
 }
 
 pub(super) fn check_member(state: &State, member: &ClusterVolume) -> Result<(), ProtectionError> {
@@ -182,7 +184,9 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     if let Some(run) = &record.backup_run {
         return await_reports(round, run);
     }
-    let (state, now, protection) = (round.state, round.now, record.protection());
+    let state = round.state;
+    let now = round.now;
+    let protection = record.protection();
     let history = record.backups.clone().unwrap_or_default();
     let calendar = calendar(&protection.schedule, &protection.time_zone).ok().flatten();
     if calendar.is_some() == (history.scheduled_since.0 == 0) {
@@ -223,7 +227,8 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
 
 /// Ends a run when its node has reported on all volumes, or cannot do so any longer.
 fn await_reports<'a>(round: &mut Round<'a>, run: &BackupRun) -> Option<()> {
-    let (state, now) = (round.state, round.now);
+    let state = round.state;
+    let now = round.now;
     let records = members(state, run);
     let node = |record: &ClusterVolume| state.nodes().get(record.owner).filter(|node| !is_lost(node));
     let progress = |record: &ClusterVolume| node(record)?.description.transfer(record.name(), run.sequence);

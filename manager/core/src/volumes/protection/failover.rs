@@ -50,7 +50,8 @@ pub(super) fn request(
     env: &mut Env<'_>,
 ) -> Result<Group, ProtectionError> {
     let record = labels::find_only(state, name, env.rng)?;
-    let (volume, node) = (name.to_owned(), record.owner_name.clone());
+    let volume = name.to_owned();
+    let node = record.owner_name.clone();
     if working_owner(state, &record).is_some() {
         return Err(ProtectionError::OwnerIsUp { volume, node });
     }
@@ -64,7 +65,8 @@ pub(super) fn request(
     if !record.is_leased && !request.node_is_off && may_run(state, &record) {
         return Err(ProtectionError::MayRun { volume, node });
     }
-    let (recovery, epoch) = (recovery::requested(&record, request, env.now), Epochs::of(state).next());
+    let recovery = recovery::requested(&record, request, env.now);
+    let epoch = Epochs::of(state).next();
     Ok(VolumeGroup { state, records }.change(|record| recovery::begin(record, &recovery, epoch)))
 }
 
@@ -110,7 +112,8 @@ pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
     if tasks.is_empty() || !record.standbys.iter().any(|standby| can_run(round, standby.node, &tasks)) {
         return None;
     }
-    let (recovery, epoch) = (recovery::automatic(record, round.now), round.epochs.next());
+    let recovery = recovery::automatic(record, round.now);
+    let epoch = round.epochs.next();
     round.change(records, |record| recovery::begin(record, &recovery, epoch))
 }
 
@@ -120,7 +123,8 @@ fn can_run(round: &mut Round<'_>, node: NodeId, tasks: &[ServiceRef]) -> bool {
 
 /// The next step while the standbys are being fenced.
 pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
-    let (state, first) = (round.state, records[0]);
+    let state = round.state;
+    let first = records[0];
     if working_owner(state, first).is_none() {
         return choose(round, records, recovery);
     }
@@ -143,7 +147,8 @@ pub(super) fn has_better_standby(
     recovery: &Recovery,
     to: NodeId,
 ) -> bool {
-    let (state, first) = (round.state, records[0]);
+    let state = round.state;
+    let first = records[0];
     if recovery.requested || !state.nodes().get(to).is_some_and(|node| is_lost(node) || node.is_full()) {
         return false;
     }
@@ -158,12 +163,15 @@ pub(super) fn has_better_standby(
 
 /// Chooses the standby that takes over, once all lease grants have expired.
 fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
-    let (state, first) = (round.state, records[0]);
+    let state = round.state;
+    let first = records[0];
     let tasks = VolumeGroup { state, records: records.to_vec() }.dependent_tasks();
     if tasks.is_empty() && !recovery.requested {
         return Some(Step::Withdraw);
     }
-    let (mut usable, mut refusals, mut awaited) = (Vec::new(), Vec::new(), false);
+    let mut usable = Vec::new();
+    let mut refusals = Vec::new();
+    let mut awaited = false;
     for standby in &first.standbys {
         let Some(node) = state.nodes().get(standby.node) else { continue };
         let report = node.description.transfer(first.name(), first.epoch);
@@ -228,7 +236,7 @@ pub(super) fn reboot(round: &Round<'_>, records: &[&ClusterVolume], lost: LostSp
         .services()
         .filter(|user| !runs_elsewhere(user))
         .collect::<Vec<_>>();
-    let stacks = BTreeSet::from_iter(users.into_iter().filter_map(inheritance::stack_of));
+    let stacks: BTreeSet<_> = users.into_iter().filter_map(inheritance::stack_of).collect();
     (!stacks.is_empty()).then(|| Reboot {
         stacks: stacks.into_iter().map(str::to_owned).collect(),
         at: round.now,
@@ -245,7 +253,8 @@ fn check_copy(
     standby: &Standby,
     report: &TransferReport,
 ) -> Result<Duration, String> {
-    let (first, name) = (records[0], records[0].name());
+    let first = records[0];
+    let name = records[0].name();
     let StandbyCopy { epoch, age, missing, contact } = report.copy.as_ref().ok_or("its first copy is not complete")?;
     let is_same_data = standby.valid_from().is_some_and(|earliest| *epoch >= earliest) && *epoch <= standby.epoch;
     let was_offered = *epoch == standby.epoch || contact.is_some_and(|contact| contact.epoch == standby.epoch);

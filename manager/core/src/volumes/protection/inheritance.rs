@@ -33,10 +33,11 @@ pub(super) fn depends_on(document: &Document) -> bool {
 /// Copies the policies of stacks into the records of their volumes, and returns whether a record changes. A volume that
 /// no service uses stays with its last stack.
 pub(super) fn pass_on(round: &mut Round<'_>) -> bool {
-    let (state, before) = (round.state, round.changed.len());
+    let state = round.state;
+    let before = round.changed.len();
     let mut stacks = BTreeMap::new();
     for record in state.volumes().values().filter(|record| record.folder.is_none() && !record.is_busy()) {
-        let mut names = BTreeSet::from_iter(users(state, record).filter_map(stack_of));
+        let mut names: BTreeSet<_> = users(state, record).filter_map(stack_of).collect();
         if names.is_empty() {
             // The name of a claim's volume begins with its namespace, which has no underscore.
             let namespace = || Some(record.name().split_once('_')?.0).filter(|name| has_claims(state, name));
@@ -81,14 +82,16 @@ fn has_claims(state: &State, namespace: &str) -> bool {
 
 /// Returns the storage of a namespace's claims, including claims that no pod mounts.
 fn claims(state: &State, namespace: &str) -> Vec<Storage> {
-    let (documents, prefix) = (state.documents(), Kind::Claim.path(namespace, ""));
+    let documents = state.documents();
+    let prefix = Kind::Claim.path(namespace, "");
     documents.named_with_prefix(&prefix).filter_map(|record| claim(record, |id| documents.get(id).is_some())).collect()
 }
 
 impl Protected {
     fn of(state: &State, name: &str) -> Result<Option<Self>, Unreadable> {
         let Some(policy) = policy(state, name)? else { return Ok(None) };
-        let (mut labels, mounted) = (policy.for_volumes(), storage(services(state, name).map(|service| &service.spec)));
+        let mut labels = policy.for_volumes();
+        let mounted = storage(services(state, name).map(|service| &service.spec));
         let storage = [mounted, claims(state, name)].concat();
         // If the stack has a path on a node, a failover would take half of its data back in time, while the other half
         // waits for that node.
@@ -140,15 +143,17 @@ impl Protected {
 /// Gathers the volumes of a stack that are on several nodes, by beginning to move one node's volumes to another of
 /// these nodes.
 pub(super) fn gather<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
-    let (state, stack) = (round.state, record.gathered_with()?);
-    let all = Vec::from_iter(state.volumes().values().filter(|other| other.gathered_with() == Some(stack)));
-    let firsts = BTreeMap::from_iter(all.iter().map(|other| (other.owner, *other)));
+    let state = round.state;
+    let stack = record.gathered_with()?;
+    let all: Vec<_> =
+        state.volumes().values().filter(|other| other.gathered_with() == Some(stack)).into_iter().collect();
+    let firsts: BTreeMap<_, _> = all.iter().map(|other| (other.owner, *other)).collect();
     if firsts.len() < 2
         || all.iter().any(|other| other.is_busy() || other.backup_run.is_some() || round.changed.contains(&other.id))
     {
         return None;
     }
-    let mut groups = Vec::from_iter(firsts.into_values().map(|first| VolumeGroup::of(state, first)));
+    let mut groups: Vec<_> = firsts.into_values().map(|first| VolumeGroup::of(state, first)).collect();
     // Sizes are not known here. So the group that has a standby stays, or else the group with the most volumes, or else
     // the oldest.
     groups.sort_by_key(|group| {

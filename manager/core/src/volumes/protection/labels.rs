@@ -47,7 +47,10 @@ pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolu
     let labels = own.reduce(|first, next| next.into_iter().chain(first).collect())?;
     let is_due = if record.has_own_labels { !labels.is_empty() } else { labels != record.labels };
     is_due.then(|| {
-        round.change(vec![record], |record| (record.labels, record.has_own_labels) = (labels.clone(), false))
+        round.change(vec![record], |record| {
+            record.labels = labels.clone();
+            record.has_own_labels = false;
+        })
     })?
 }
 

@@ -31,7 +31,8 @@ pub fn forget(state: &State, ids: &BTreeSet<String>) -> Option<Group> {
         }
         true
     };
-    let (mut cluster, mut changes) = (Cluster::clone(state.cluster()?), Vec::new());
+    let mut cluster = Cluster::clone(state.cluster()?);
+    let mut changes = Vec::new();
     if cluster.state_backups.as_mut().is_some_and(|backups| clear(&mut backups.history)) {
         changes.push(Change::update(&cluster));
     }

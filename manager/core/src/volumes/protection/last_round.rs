@@ -56,7 +56,8 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
         return None;
     }
     let group = VolumeGroup { state, records: standbys::members(state, record) };
-    let (tasks, first) = (group.dependent_tasks(), group.records[0].name());
+    let tasks = group.dependent_tasks();
+    let first = group.records[0].name();
     let stays = owner.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL)
         || group.services().any(|service| mounts::policy(service) == STAY);
     let recent_failure = record.recovery_failure.as_ref().filter(|failure| now.since(failure.at) < AFTER_FAILURE);
@@ -74,7 +75,7 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
         node.and_then(|node| node.description.transfer(first, standby.epoch))
             .is_some_and(|report| report.stage == TransferStage::CaughtUp && report.damage().is_none())
     };
-    let nodes = Vec::from_iter(record.standbys.iter().filter(is_current).map(|standby| standby.node));
+    let nodes: Vec<_> = record.standbys.iter().filter(is_current).map(|standby| standby.node).collect();
     Targets::new(state, now).best(&nodes, &tasks).ok()
 }
 
@@ -86,7 +87,8 @@ pub(super) fn judge(
     to: NodeId,
     phase: LastRound,
 ) -> Option<Step> {
-    let (state, first) = (round.state, records[0]);
+    let state = round.state;
+    let first = records[0];
     let cause = match state.nodes().get(first.owner) {
         Some(owner) if owner.is_full() && !owner.is_shutting_down() => "from a full disk",
         Some(_) | None => "before a shutdown",
@@ -106,8 +108,8 @@ pub(super) fn judge(
     if !must_leave(first, owner) || owner.description.lacks_volume(first.name()) {
         return Some(Step::Withdraw);
     }
-    let seals =
-        Vec::from_iter(records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)));
+    let seals: Vec<_> =
+        records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)).collect();
     let rounds = first.standbys.iter().filter_map(|one| standby.description.transfer(first.name(), one.epoch));
     if let Some(report) = seals.iter().copied().chain(rounds).find(|report| report.stage == TransferStage::Failed) {
         return fail(clip(&report.error));

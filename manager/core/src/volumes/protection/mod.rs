@@ -148,7 +148,10 @@ impl Planner for Protector {
             touched.objects.iter().any(|object| object.kind == Kind::Service)
                 && state.volumes().values().any(|record| is_protected(record))
         };
-        Vec::from_iter((is_due || (self.watches_tasks && !touched.tasks.is_empty()) || may_be_due()).then_some(()))
+        (is_due || (self.watches_tasks && !touched.tasks.is_empty()) || may_be_due())
+            .then_some(())
+            .into_iter()
+            .collect()
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
@@ -158,8 +161,9 @@ impl Planner for Protector {
 }
 
 fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration, leads_since: Timestamp) -> Plan {
-    let plan = Plan { groups: Vec::from_iter(restored::end_if_real(state)), ..Plan::default() };
-    let (epochs, changed) = (Epochs::of(state), BTreeSet::new());
+    let plan = Plan { groups: restored::end_if_real(state).into_iter().collect(), ..Plan::default() };
+    let epochs = Epochs::of(state);
+    let changed = BTreeSet::new();
     let awaits_nodes = state.awaits_nodes();
     let mut round =
         Round { state, now: env.now, leads_since, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };

@@ -25,7 +25,7 @@ pub fn add(state: &State, node: NodeId, orders: &mut VolumeOrders) {
         {
             groups.entry(first.epoch).or_default().push(record);
         }
-        if let Some(run) = record.backup_run.as_ref().filter(|_| is_own) {
+        if is_own && let Some(run) = record.backup_run.as_ref() {
             let members = backups::members(state, run);
             runs.entry(members[0].id).or_insert(members);
         }
@@ -101,7 +101,9 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
         let lineage = lineage.unwrap_or_default();
         let keep = if lineage.is_empty() { Retention::default() } else { record.protection().keep };
         let lineage = if run.stack.is_some() { PART_LINEAGE.to_owned() } else { lineage };
-        let (name, labels, folder) = (record.name().to_owned(), record.own_labels(), path(record));
+        let name = record.name().to_owned();
+        let labels = record.own_labels();
+        let folder = path(record);
         let is_live = run.stack.is_some() && (run.live.contains(&name) || record.protection().capture.is_live);
         Some(OrderedBackup { name, repository, keep, lineage, labels, folder, is_live })
     };
@@ -130,7 +132,7 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
 pub(super) fn runs_only_elsewhere(state: &State, service: &str, node: NodeId) -> bool {
     let service = state.services().named(service).and_then(|service| state.services().reference(service.id));
     let rows = service.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
-    let nodes = Vec::from_iter(rows.filter(|row| row.occupies_node()).map(|row| row.node));
+    let nodes: Vec<_> = rows.filter(|row| row.occupies_node()).map(|row| row.node).into_iter().collect();
     !nodes.is_empty() && !nodes.contains(&state.nodes().reference(node))
 }
 

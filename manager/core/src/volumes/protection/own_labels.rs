@@ -20,7 +20,10 @@ pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn Rng) {
             if round.plan.groups.len() >= ROUND || !node.description.has_volume(name) {
                 continue;
             }
-            let set = |record: &mut ClusterVolume| (record.labels, record.has_own_labels) = (labels.clone(), true);
+            let set = |record: &mut ClusterVolume| {
+                record.labels = labels.clone();
+                record.has_own_labels = true;
+            };
             if let Some(record) = state.volume_on(name, node.id) {
                 is_unset(record, labels).then(|| round.change(vec![record], set));
                 continue;

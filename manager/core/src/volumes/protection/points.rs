@@ -31,7 +31,8 @@ pub fn save(state: &State, point: &PointRun, rng: &mut dyn Rng) -> Result<(Group
         backups::check_member(state, record)?;
         able_node(state, record.owner, record.name())?;
     }
-    let (group, sequence) = (VolumeGroup { state, records: records.iter().collect() }, Epochs::of(state).next());
+    let group = VolumeGroup { state, records: records.iter().collect() };
+    let sequence = Epochs::of(state).next();
     let run = BackupRun {
         sequence,
         target: targets::find(state, &point.target)?.name.clone(),
@@ -92,13 +93,15 @@ pub fn replace(state: &State, names: &[String]) -> Result<Option<Group>, Protect
 
 pub fn cancel(state: &State, stack: &str) -> Option<Group> {
     let all = state.volumes().values().map(|record| &**record);
-    let saving = Vec::from_iter(
-        all.filter(|record| record.backup_run.as_ref().is_some_and(|run| run.stack.as_deref() == Some(stack))),
-    );
+    let saving: Vec<_> = all
+        .filter(|record| record.backup_run.as_ref().is_some_and(|run| run.stack.as_deref() == Some(stack)))
+        .into_iter()
+        .collect();
     if !saving.is_empty() {
         return Some(VolumeGroup { state, records: saving }.change(|record| record.backup_run = None));
     }
-    let (records, epoch) = (held(state, |_, own| own == stack), Epochs::of(state).next());
+    let records = held(state, |_, own| own == stack);
+    let epoch = Epochs::of(state).next();
     let step = Step::Fail("the restore of its stack has ended".into());
     (!records.is_empty()).then(|| {
         VolumeGroup { state, records }.change(|record| recovery::take(state, record, &step, epoch, state.now()))

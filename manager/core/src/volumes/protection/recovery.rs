@@ -82,7 +82,9 @@ pub(super) fn requested(record: &ClusterVolume, request: &RecoveryRequest, now: 
 }
 
 pub(super) fn automatic(record: &ClusterVolume, since: Timestamp) -> Recovery {
-    let (group, origin, to) = (record.id, None, None);
+    let group = record.id;
+    let origin = None;
+    let to = None;
     Recovery {
         group,
         origin,
@@ -100,8 +102,10 @@ pub(super) fn automatic(record: &ClusterVolume, since: Timestamp) -> Recovery {
 
 /// Begins a recovery in the record. This also cancels a move that waits for the owner.
 pub(super) fn begin(record: &mut ClusterVolume, recovery: &Recovery, epoch: u64) {
-    (record.recovery, record.recovery_failure) = (Some(recovery.clone()), None);
-    (record.epoch, record.moving) = (epoch, None);
+    record.recovery = Some(recovery.clone());
+    record.recovery_failure = None;
+    record.epoch = epoch;
+    record.moving = None;
 }
 
 fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, ProtectionError> {
@@ -111,7 +115,8 @@ fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, Protection
     if recovery.is_last {
         return Err(ProtectionError::TooLate(name.to_owned()));
     }
-    let (step, epoch) = (Step::Fail("it was cancelled".into()), Epochs::of(state).next());
+    let step = Step::Fail("it was cancelled".into());
+    let epoch = Epochs::of(state).next();
     let group = VolumeGroup { state, records: members(state, recovery) };
     Ok(group.change(|record| take(state, record, &step, epoch, now)))
 }
@@ -126,7 +131,8 @@ pub(super) fn members<'a>(state: &'a State, recovery: &Recovery) -> Vec<&'a Clus
 
 pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let Some(recovery) = &record.recovery else { return forget_failure(round, record) };
-    let (state, now) = (round.state, round.now);
+    let state = round.state;
+    let now = round.now;
     let records = members(state, recovery);
     let step = match (recovery.to, recovery.last_round) {
         (Some(to), Some(phase @ (LastRound::Stopping | LastRound::Sending))) => {
@@ -137,7 +143,8 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
         (None, _) => failover::judge(round, &records, recovery),
     }?;
     let lost = recovery.lost.filter(|_| matches!(step, Step::Commit(_)));
-    let (reboot, epoch) = (lost.and_then(|lost| failover::reboot(round, &records, lost)), round.epochs.next());
+    let reboot = lost.and_then(|lost| failover::reboot(round, &records, lost));
+    let epoch = round.epochs.next();
     round.change(records, |record| {
         take(state, record, &step, epoch, now);
         record.reboot = reboot.clone().or(record.reboot.take());
@@ -149,7 +156,8 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
     let Some(node) = state.nodes().get(to) else {
         return Some(Step::Fail("its node was removed from the cluster".into()));
     };
-    let (first, hostname) = (records[0], &node.description.hostname);
+    let first = records[0];
+    let hostname = &node.description.hostname;
     let report = node.description.transfer(first.name(), first.epoch);
     let has_all =
         || records.iter().all(|record| record.folder.is_some() || !node.description.lacks_volume(record.name()));
@@ -192,7 +200,8 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
         }
         Step::Commit(to) => {
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, recovery.last_round.is_none())));
-            (record.interrupted, record.returned_at) = (true, None);
+            record.interrupted = true;
+            record.returned_at = None;
             if !recovery.requested {
                 record.failovers.push(Failover { at: now, from: record.owner_name.clone(), lost: recovery.lost });
                 record.failovers.drain(..record.failovers.len().saturating_sub(MAX_FAILOVERS));
@@ -223,7 +232,8 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
         record.standbys.retain(|standby| standby.node != to);
     }
     // A failed last round does not count as an attempt, and its failure is cleared when the node is back.
-    let (requested, attempts) = (recovery.requested, u32::from(recovery.last_round.is_none()));
+    let requested = recovery.requested;
+    let attempts = u32::from(recovery.last_round.is_none());
     record.recovery_failure =
         reason.map(|reason| MoveFailure { reason, at: now, to: recovery.to, attempts, requested });
     record.interrupted |= recovery.is_last;

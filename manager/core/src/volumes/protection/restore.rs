@@ -98,7 +98,8 @@ fn destination(
     request: &RecoveryRequest,
     asked: Option<&Node>,
 ) -> Result<NodeId, ProtectionError> {
-    let (volume, node) = (record.name().to_owned(), record.owner_name.clone());
+    let volume = record.name().to_owned();
+    let node = record.owner_name.clone();
     let group = VolumeGroup::of(state, record);
     let may_run = failover::may_run(state, record);
     if may_run && !request.node_is_off {
@@ -186,8 +187,8 @@ fn first_missing(
     let node = home_of(state, volumes.iter().map(|volume| volume.name.clone()));
     let node = node.or_else(|| any_node(state, round.targets(), &[reference]).ok())?;
     let failed = state.volumes_named(name).first().map(|record| ClusterVolume::clone(record));
-    let (exists, mut record) =
-        (failed.is_some(), failed.unwrap_or_else(|| new_record(VolumeId::random(rng), name, node)));
+    let exists = failed.is_some();
+    let mut record = failed.unwrap_or_else(|| new_record(VolumeId::random(rng), name, node));
     let origin = Some(Origin { volume, target, name: String::new() });
     // It is marked as requested, so that a failure is cleared after a while, and the restore is tried again.
     let recovery =

@@ -43,7 +43,8 @@ pub fn check_apart(state: &State, new: &BackupTarget) -> Result<(), ProtectionEr
 /// If one of the targets was removed, or a backup or restore is in progress.
 pub fn retire(state: &State, name: &str, successor: &str) -> Result<Group, ProtectionError> {
     check_idle(state)?;
-    let (mut old, mut new) = (find(state, name)?.clone(), find(state, successor)?.clone());
+    let mut old = find(state, name)?.clone();
+    let mut new = find(state, successor)?.clone();
     std::mem::swap(&mut old.name, &mut new.name);
     if let (Place::Bucket(before), Place::Bucket(now)) = (&mut old.place, &new.place)
         && (&before.endpoint, &before.name) == (&now.endpoint, &now.name)
@@ -78,7 +79,8 @@ pub fn retire(state: &State, name: &str, successor: &str) -> Result<Group, Prote
 fn follow(history: &mut BackupHistory, name: &str, retired: &str) -> bool {
     let usual = history.usual_target().unwrap_or_default().to_owned();
     let Some(last) = history.last.as_mut().filter(|last| last.target == name) else { return false };
-    (last.target, history.target) = (retired.to_owned(), usual);
+    last.target = retired.to_owned();
+    history.target = usual;
     true
 }
 

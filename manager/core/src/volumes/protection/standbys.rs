@@ -49,7 +49,7 @@ pub(super) fn strictest(records: &[&ClusterVolume]) -> Protection {
 /// Returns the number of standbys that the labels require, plus the
 /// [spare](skep_proto::model::volume::Inherited::has_spare) standby.
 fn wanted(records: &[&ClusterVolume]) -> usize {
-    let inherited = Vec::from_iter(records.iter().filter_map(|record| record.inherited.as_ref()));
+    let inherited: Vec<_> = records.iter().filter_map(|record| record.inherited.as_ref()).collect();
     let has_spare = !inherited.is_empty() && inherited.iter().all(|inherited| inherited.has_spare);
     strictest(records).standbys + usize::from(has_spare)
 }
@@ -89,7 +89,9 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
     let epoch = round.epochs.next();
     round.change(group.records, |record| {
         // The owner gets orders only for records with an epoch.
-        (record.standbys, record.is_leased, record.epoch) = (standbys.clone(), is_leased, epoch);
+        record.standbys = standbys.clone();
+        record.is_leased = is_leased;
+        record.epoch = epoch;
     })
 }
 
@@ -109,7 +111,8 @@ pub(super) fn judge_copies<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
         return None;
     }
     let records = members(state, record);
-    let (first, max_loss) = (records[0].name(), strictest(&records).max_loss);
+    let first = records[0].name();
+    let max_loss = strictest(&records).max_loss;
     let mut standbys = record.standbys.clone();
     for standby in &mut standbys {
         let node = state.nodes().get(standby.node).filter(|node| node.state == NodeState::Ready);
@@ -136,7 +139,9 @@ fn choose<'a>(
     let state = round.state;
     let first = group.records.iter().map(|record| record.name()).min().unwrap_or_default();
     let protection = strictest(&group.records);
-    let (mut suitable, mut behind, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut suitable = Vec::new();
+    let mut behind = Vec::new();
+    let mut others = Vec::new();
     let crowded = crowded(round, group, owner, before, wanted);
     for standby in before {
         let Some(node) = state.nodes().get(standby.node) else { continue };
@@ -185,8 +190,9 @@ fn crowded<'a>(
     if before.is_empty() || group.pods().is_empty() {
         return Vec::new();
     }
-    let (state, nearness) = (round.state, group.nearness(round.targets()));
-    let mut taken = Vec::from_iter(before.iter().map(|standby| standby.node));
+    let state = round.state;
+    let nearness = group.nearness(round.targets());
+    let mut taken: Vec<_> = before.iter().map(|standby| standby.node).collect();
     let suitable = taken.iter().copied().filter(|id| state.nodes().get(*id).is_some_and(|node| suits(group, node)));
     let (mut crowded, mut apart): (Vec<_>, Vec<_>) = suitable.partition(|node| nearness.has_sibling(*node));
     while !crowded.is_empty() && apart.len() < wanted {
@@ -228,7 +234,7 @@ fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken:
     for standby in state.volumes().values().flat_map(|record| &record.standbys) {
         counts.entry(standby.node).and_modify(|count| *count += 1);
     }
-    let managers = Vec::from_iter(state.managers().map(|manager| manager.id));
+    let managers: Vec<_> = state.managers().map(|manager| manager.id).into_iter().collect();
     let is_vital = |node| managers.len() < 3 && managers.contains(&node);
     let nearness = group.nearness(round.targets());
     let mut by_count: BTreeMap<_, Vec<NodeId>> = BTreeMap::new();

@@ -41,7 +41,8 @@ pub fn access(state: &State, target: &str, path: &str) -> Result<RepositoryAcces
 /// # Errors
 /// If its node was removed.
 pub fn access_to(state: &State, target: &BackupTarget, path: &str) -> Result<RepositoryAccess, ProtectionError> {
-    let (node_index, key) = (node_index(state, target)?, password(&target.password)?.key(path));
+    let node_index = node_index(state, target)?;
+    let key = password(&target.password)?.key(path);
     Ok(RepositoryAccess {
         target: target.name.clone(),
         place: target.place.clone(),

@@ -50,8 +50,8 @@ fn database(labels: &str) -> (World, ServiceId) {
 impl World {
     fn add_target(&mut self) {
         let new = NewTarget { name: "far".into(), url: "s3://far".into(), ..NewTarget::default() };
-        let (keys, password) =
-            ("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b", RecoveryPassword::generate(&mut rand::rng()));
+        let keys = "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b";
+        let password = RecoveryPassword::generate(&mut rand::rng());
         let target = targets::describe(&self.view(), &new, keys, None, &password).unwrap();
         self.update_cluster(|cluster| cluster.backup_targets = vec![target]);
     }
@@ -61,10 +61,10 @@ impl World {
     }
 
     fn standbys(&self) -> Vec<String> {
-        let (state, record) = (self.view(), self.record());
-        let mut names = Vec::from_iter(
-            record.standbys.iter().map(|s| state.nodes().get(s.node).unwrap().description.hostname.clone()),
-        );
+        let state = self.view();
+        let record = self.record();
+        let mut names: Vec<_> =
+            record.standbys.iter().map(|s| state.nodes().get(s.node).unwrap().description.hostname.clone()).collect();
         names.sort();
         names
     }
@@ -410,7 +410,8 @@ fn a_new_volume_with_an_origin_never_starts_empty() {
 #[test]
 fn managers_adopt_a_failover_that_their_backup_lacks() {
     let (mut world, id) = database(AUTO);
-    let (n2, before) = (world.named("n2"), world.record().epoch);
+    let n2 = world.named("n2");
+    let before = world.record().epoch;
     let report = |world: &mut World, epoch| {
         world.update_node(n2, |node| node.description.volume_epochs = [("data".into(), epoch)].into());
         world.pass(MINUTE);
@@ -434,7 +435,8 @@ fn managers_adopt_a_failover_that_their_backup_lacks() {
 fn a_forgotten_failover_is_not_adopted_once_the_service_has_continued_on_the_old_copy() {
     let (mut world, id) = database("");
     world.pass(MINUTE);
-    let (n2, taken) = (world.named("n2"), world.now.0);
+    let n2 = world.named("n2");
+    let taken = world.now.0;
     world.pass(MINUTE);
     world.update_service(id, |service| service.spec.task.containers[0].image = "newer".into());
     world.pass(MINUTE);
@@ -474,14 +476,16 @@ fn a_retired_target_keeps_its_password_and_gets_the_new_keys_of_its_bucket() {
         let keys = "AWS_ACCESS_KEY_ID=c\nAWS_SECRET_ACCESS_KEY=d";
         targets::describe(&state, &new, keys, None, &RecoveryPassword::generate(&mut rand::rng())).unwrap()
     };
-    let (mut old, mut new) = (successor("s3://far"), successor("s3://far/2"));
+    let mut old = successor("s3://far");
+    let mut new = successor("s3://far/2");
     assert!(
         super::retirement::check_apart(&state, &old).is_err() && super::retirement::check_apart(&state, &new).is_ok()
     );
     world.update_cluster(|cluster| cluster.backup_targets.push(new.clone()));
     let again = super::retirement::check_successor(&world.view(), "far", "old").unwrap_err().to_string();
     assert!(again.contains("s3://far/2") && again.contains("backup-target rm old"), "{again}");
-    (new.name, old.password) = ("far".into(), targets::find(&state, "far").unwrap().password.clone());
+    new.name = "far".into();
+    old.password = targets::find(&state, "far").unwrap().password.clone();
     world.propose(vec![super::retirement::retire(&world.view(), "far", "old").unwrap()]);
     assert_eq!(world.view().cluster().unwrap().backup_targets, [new, old]);
     let history = record(&world).backups.unwrap();

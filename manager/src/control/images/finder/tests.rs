@@ -28,7 +28,8 @@ impl Nodes {
 impl RemoteImages for Nodes {
     async fn image(&self, node: NodeId, _: &str, _: Option<&str>) -> Result<NodeImage, RemoteError> {
         let answer = self.0.lock().get(&node).copied().unwrap_or(Answer::Lacks);
-        let (has, index) = ([Answer::Has, Answer::HasPart].contains(&answer), "sha256:1".to_owned());
+        let has = [Answer::Has, Answer::HasPart].contains(&answer);
+        let index = "sha256:1".to_owned();
         let index = (answer == Answer::HasPart).then_some(index);
         Ok(NodeImage {
             manifest: has.then(|| SharedManifest { manifest: "{}".into(), index, ..Default::default() }),
@@ -87,7 +88,8 @@ async fn one_node_pulls_an_image_and_the_others_get_it_from_there() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_node_asks_the_registry_when_the_first_one_fails() {
-    let (need, begun) = (Need::new(), Instant::now());
+    let need = Need::new();
+    let begun = Instant::now();
     assert_eq!(need.find(0).await, None);
     // It has no credentials, so its pull ended at once.
     assert_eq!(need.find(1).await, None);
@@ -98,7 +100,8 @@ async fn the_next_node_asks_the_registry_when_the_first_one_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn no_node_waits_long_for_a_registry_that_does_not_answer_another() {
-    let (need, begun) = (Need::new(), Instant::now());
+    let need = Need::new();
+    let begun = Instant::now();
     assert_eq!(need.find(0).await, None);
     need.nodes.set(need.ids[0], Answer::Pulls);
     assert_eq!(tokio::join!(need.find(1), need.find(2)), (None, None));
@@ -118,7 +121,8 @@ async fn a_part_of_an_image_is_offered_to_nodes_of_its_architecture_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn no_node_waits_for_the_pull_of_another_architecture() {
-    let (need, begun) = (Need::of_architectures(&["x86_64", "aarch64"]), Instant::now());
+    let need = Need::of_architectures(&["x86_64", "aarch64"]);
+    let begun = Instant::now();
     assert_eq!(need.find(0).await, None);
     need.nodes.set(need.ids[0], Answer::Pulls);
     assert_eq!((need.find(1).await, begun.elapsed()), (None, Duration::ZERO));
@@ -143,7 +147,7 @@ fn a_node_is_offered_those_with_the_image_first_and_never_itself() {
     assert_eq!(peers, [1, 2]);
     assert_eq!((offered.manifest.as_str(), offered.ticket.as_str()), ("{}", "t"));
     let limited = found.offer(NodeId(3), ids(&[2, 3, 4]), Some(&[NodeId(2), NodeId(5)].into()));
-    assert_eq!(Vec::from_iter(limited.peers.iter().map(|peer| peer.address.port())), [2]);
+    assert_eq!(limited.peers.iter().map(|peer| peer.address.port()).collect::<Vec<_>>(), [2]);
 }
 
 #[tokio::test(start_paused = true)]

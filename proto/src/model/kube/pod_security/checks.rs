@@ -108,7 +108,8 @@ pub fn violations(workload: &Value, level: &str) -> Vec<&'static str> {
     let Ok(Template { metadata, spec }) = Template::deserialize(template) else {
         return vec!["a field has a wrong type"];
     };
-    let (pod, annotations) = (spec.unwrap_or_default(), metadata.and_then(|own| own.annotations).unwrap_or_default());
+    let pod = spec.unwrap_or_default();
+    let annotations = metadata.and_then(|own| own.annotations).unwrap_or_default();
     // The older way to choose a profile.
     let lifts_apparmor = annotations
         .iter()

@@ -20,7 +20,8 @@ impl Difference {
     /// Adds a forced update to it and to the `spec` that is written. `count` is that of the cluster.
     pub fn force(&mut self, spec: &mut ServiceSpec, count: u64) {
         spec.task.force_update = count.wrapping_add(1);
-        (self.old.task.force_update, self.new.task.force_update) = (count, spec.task.force_update);
+        self.old.task.force_update = count;
+        self.new.task.force_update = spec.task.force_update;
     }
 
     pub fn is_empty(&self) -> bool {

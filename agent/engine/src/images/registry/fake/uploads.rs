@@ -25,7 +25,8 @@ pub fn answer(content: &mut Content, request: &Request) -> Option<Answer> {
     let (repository, upload) = path.split_once("/blobs/uploads/")?;
     let location = |id: &str| format!("Location: /v2/{repository}/blobs/uploads/{id}?state=x\r\n");
     if request.method == "POST" {
-        let (digest, source) = (value("mount"), value("from"));
+        let digest = value("mount");
+        let source = value("from");
         if content.faults.refuses_mounts && !source.is_empty() {
             return Some(reply("403 Forbidden", "", br#"{"errors":[{"code":"DENIED"}]}"#));
         }
@@ -49,7 +50,8 @@ pub fn answer(content: &mut Content, request: &Request) -> Option<Answer> {
         }
         "PUT" => {
             received.extend_from_slice(&request.body);
-            let (bytes, digest) = (received.clone(), value("digest"));
+            let bytes = received.clone();
+            let digest = value("digest");
             content.uploads.remove(upload);
             if Digest::of(&bytes).to_string() != digest {
                 let body = br#"{"errors":[{"code":"DIGEST_INVALID","message":"provided digest did not match"}]}"#;

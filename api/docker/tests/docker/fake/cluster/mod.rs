@@ -137,7 +137,8 @@ impl World {
 
     async fn create_cluster(&self, spec: ClusterSpec) {
         let own = self.hosts[0].0.clone();
-        let (node, advertise) = (own.id, own.manager.unwrap().address);
+        let node = own.id;
+        let advertise = own.manager.unwrap().address;
         let dir = self.folder.path().to_owned();
         let config = Config { node, cluster: CLUSTER, raft_id: 1, dir, advertise, unlock: None };
         let new = NewCluster { cluster: self.cluster(spec), node: own };
@@ -148,7 +149,7 @@ impl World {
             let outcome = proposer.propose(Group::of(Change::create(worker))).await.unwrap();
             assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
         }
-        let engines = BTreeMap::from_iter(self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())));
+        let engines: BTreeMap<_, _> = self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())).collect();
         tokio::spawn(agents::run(Arc::downgrade(&manager), proposer, engines));
         *self.manager.lock() = Some(manager);
     }
@@ -204,7 +205,8 @@ fn is_settled(state: &State) -> bool {
 
 /// A node like those of the recorded exchanges.
 fn node(id: NodeId, name: &str, index: u8) -> Node {
-    let (address, is_manager) = (Ipv4Addr::new(10, 99, 0, index + 1).into(), index == 0);
+    let address = Ipv4Addr::new(10, 99, 0, index + 1).into();
+    let is_manager = index == 0;
     Node {
         id,
         meta: Meta::default(),

@@ -100,10 +100,12 @@ impl FakeEngine {
             if entry.container.state.status == ContainerStatus::Running {
                 return Ok(false);
             }
-            let (status, words) = (&mut entry.container.state, &entry.container.process.command);
+            let status = &mut entry.container.state;
+            let words = &entry.container.process.command;
             if status.status == ContainerStatus::Exited {
                 let (process, stdin) = Process::new();
-                (entry.process, entry.stdin) = (process, Some(stdin));
+                entry.process = process;
+                entry.stdin = Some(stdin);
             }
             let stdin = entry.stdin.take().expect("a process starts once");
             if !entry.process.spawn(words, stdin) {

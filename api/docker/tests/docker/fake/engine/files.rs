@@ -15,7 +15,8 @@ impl FakeEngine {
         if path != "/tmp" {
             return Err(EngineError::NoSuchFile { path: path.to_owned(), container: reference.to_owned() });
         }
-        let (name, mtime) = ("tmp".to_owned(), (1_763_680_704, 0));
+        let name = "tmp".to_owned();
+        let mtime = (1_763_680_704, 0);
         Ok(PathStat { name, size: 4096, mode: 0o041_777, mtime, link_target: String::new() })
     }
 

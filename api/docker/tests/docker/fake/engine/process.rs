@@ -77,7 +77,8 @@ impl Process {
         if !words.first().is_some_and(|w| known.contains(&w.as_str())) {
             return false;
         }
-        let (process, words) = (self.clone(), words.to_vec());
+        let process = self.clone();
+        let words = words.to_vec();
         tokio::spawn(async move {
             if words[0] == "cat" {
                 let mut buffer = [0; 1024];

@@ -161,11 +161,13 @@ fn read_dockerfile(folder: &Path, name: &str) -> anyhow::Result<(Vec<u8>, Ignore
 
 /// What is not ignored, by its relative path and in order.
 fn entries(folder: &Path, ignore: &Ignore) -> std::io::Result<Vec<(PathBuf, fs::Metadata)>> {
-    let (mut all, mut open) = (Vec::new(), vec![PathBuf::new()]);
+    let mut all = Vec::new();
+    let mut open = vec![PathBuf::new()];
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(folder.join(&directory))? {
             let entry = entry?;
-            let (path, found) = (directory.join(entry.file_name()), entry.metadata()?);
+            let path = directory.join(entry.file_name());
+            let found = entry.metadata()?;
             if found.is_dir() {
                 open.push(path.clone());
             }
@@ -219,7 +221,7 @@ mod tests {
                 write(name, "2");
                 hash() != before
             };
-            assert_eq!(Vec::from_iter(FILES.into_iter().filter(counts)).join(" "), expected, "{instruction}");
+            assert_eq!(FILES.into_iter().filter(counts).collect::<Vec<_>>().join(" "), expected, "{instruction}");
         }
     }
 

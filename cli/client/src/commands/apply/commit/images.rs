@@ -58,10 +58,10 @@ impl Images {
                 bail!(omitted(&format!("{}: {} to build from does not exist", declared.key, missing.display())));
             }
             let service = declared.spec.annotations.name.clone();
-            let names = Vec::from_iter([&container.image].into_iter().chain(&build.tags).cloned());
+            let names: Vec<_> = [&container.image].into_iter().chain(&build.tags).cloned().collect();
             let mut sources = BuildInputs::read(&build, &names)?;
-            let bases =
-                Vec::from_iter((0..all.len()).filter(|at| all[*at].names.iter().any(|name| sources.names(name))));
+            let bases: Vec<_> =
+                (0..all.len()).filter(|at| all[*at].names.iter().any(|name| sources.names(name))).collect();
             for base in bases.iter().map(|at| &all[*at]) {
                 sources.add_base(base.inputs, base.sources.is_fixed);
             }
@@ -97,7 +97,8 @@ impl Images {
     /// Builds those that no revision has. With `is_fresh`, on the newest base images.
     pub async fn build(&mut self, stack: &str, is_fresh: bool, client: &Client) -> anyhow::Result<()> {
         for image in self.0.iter_mut().filter(|image| image.digest.is_none()) {
-            let (name, service) = (&image.names[0], image.service.clone());
+            let name = &image.names[0];
+            let service = image.service.clone();
             let flags = builds::flags(stack, &image.build, name, false);
             let flags = BuildFlags { pull: flags.pull || (is_fresh && image.bases.is_empty()), ..flags };
             let outcome = match build::build(flags, client, &mut std::io::stderr()).await {
@@ -125,7 +126,8 @@ impl Images {
 
     /// The request with the digests that are known, and with what the other builds need.
     pub fn add_to(&self, given: &Request) -> Request {
-        let (mut request, mut unattended) = (given.clone(), Unattended::default());
+        let mut request = given.clone();
+        let mut unattended = Unattended::default();
         for image in &self.0 {
             if let Some(digest) = image.digest.clone() {
                 let built = Built { inputs: image.inputs, has_triggers: image.has_triggers, digest };

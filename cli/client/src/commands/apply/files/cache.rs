@@ -25,7 +25,8 @@ pub struct Stamp {
 
 impl Stamp {
     pub fn of(file: &Metadata) -> Self {
-        let (inode, size) = (file.ino().cast_signed(), file.size().cast_signed());
+        let inode = file.ino().cast_signed();
+        let size = file.size().cast_signed();
         let numbers = [file.ctime(), file.ctime_nsec(), file.mtime(), file.mtime_nsec(), inode, size];
         let mut bytes = [0; STAMP];
         bytes.copy_from_slice(numbers.map(i64::to_be_bytes).as_flattened());

@@ -42,13 +42,16 @@ pub fn of_commit(root: &Path) -> Option<Digests> {
 }
 
 fn walk(root: &Path, limit: usize) -> Option<Vec<PathBuf>> {
-    let (mut found, mut folders) = (Vec::new(), vec![root.to_owned()]);
+    let mut found = Vec::new();
+    let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).ok()?.flatten().filter(|entry| entry.file_name() != ".git") {
             if found.len() == limit {
                 return None;
             }
-            folders.extend(entry.file_type().ok()?.is_dir().then(|| entry.path()));
+            if entry.file_type().ok()?.is_dir() {
+                folders.push(entry.path());
+            }
             found.push(entry.path());
         }
     }
@@ -57,7 +60,8 @@ fn walk(root: &Path, limit: usize) -> Option<Vec<PathBuf>> {
 
 /// Leaves out links. A file that is large, or that this user cannot read, is known by its size.
 fn read(root: &Path, paths: Vec<PathBuf>, are_tracked: bool) -> Option<Digests> {
-    let (mut digests, mut bytes) = (Digests { are_tracked, ..Digests::default() }, 0);
+    let mut digests = Digests { are_tracked, ..Digests::default() };
+    let mut bytes = 0;
     for path in paths {
         let Some(size) = fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file).map(|found| found.len()) else {
             continue;
@@ -83,9 +87,10 @@ mod tests {
     #[test]
     fn in_a_repository_only_tracked_files_count_and_elsewhere_only_small_folders() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, write) = (folder.path(), |name: &str| fs::write(folder.path().join(name), name).unwrap());
+        let root = folder.path();
+        let write = |name: &str| fs::write(folder.path().join(name), name).unwrap();
         let names =
-            |path: &Path| of(path, root).map(|found| (Vec::from_iter(found.files.into_keys()), found.are_tracked));
+            |path: &Path| of(path, root).map(|found| (found.files.into_keys().collect::<Vec<_>>(), found.are_tracked));
         fs::create_dir(root.join("sites")).unwrap();
         ["a.conf", "sites/b.conf"].into_iter().for_each(write);
         std::os::unix::fs::symlink("/etc/passwd", root.join("link")).unwrap();

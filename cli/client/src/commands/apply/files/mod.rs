@@ -65,7 +65,8 @@ impl FileFlags {
         let find = |given: &[String]| -> anyhow::Result<BTreeSet<String>> {
             given.iter().map(|path| mounted(path, checkout.unwrap_or(&Checkout::default()))).collect()
         };
-        let (send, keep) = (find(&self.send_files)?, find(&self.keep_data)?);
+        let send = find(&self.send_files)?;
+        let keep = find(&self.keep_data)?;
         if let Some(path) = send.intersection(&keep).next() {
             bail!("--send-files and --keep-data both name {path}: choose one");
         }
@@ -80,15 +81,18 @@ impl FileFlags {
 fn mounted(given: &str, checkout: &Checkout) -> anyhow::Result<String> {
     let absolute = clean_absolute(&Path::new(&checkout.directory).join(given).to_string_lossy());
     let found = checkout.paths.iter().find(|(path, on)| *path == given || on.absolute == absolute);
-    found.map(|(path, _)| path.clone()).with_context(|| match Vec::from_iter(checkout.paths.keys().cloned()) {
-        all if all.is_empty() => format!("no service mounts {given}, or any other relative path"),
-        all => format!("no service mounts {given}: name one of {}", all.join(", ")),
+    found.map(|(path, _)| path.clone()).with_context(|| {
+        match checkout.paths.keys().cloned().into_iter().collect::<Vec<_>>() {
+            all if all.is_empty() => format!("no service mounts {given}, or any other relative path"),
+            all => format!("no service mounts {given}: name one of {}", all.join(", ")),
+        }
     })
 }
 
 /// Submits a request, with as much of the files as the manager needs. The request keeps that for another call.
 pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> anyhow::Result<Answer> {
-    let (mut sources, mut listings) = (BTreeMap::<String, Source>::new(), BTreeMap::<String, Listing>::new());
+    let mut sources = BTreeMap::<String, Source>::new();
+    let mut listings = BTreeMap::<String, Listing>::new();
     let mut budget = Budget::default();
     for _ in 0..MAX_ROUNDS {
         let answer = cluster::submit(client, request).await?;
@@ -110,7 +114,8 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
             match (need, listed) {
                 (Need::Id { .. }, listed) => {
                     offer.id = listed.map(|(_, all)| all.id().to_string()).unwrap_or_default();
-                    (offer.can_patch, offer.has_history) = (true, true);
+                    offer.can_patch = true;
+                    offer.has_history = true;
                 }
                 (Need::Tracked { base }, Some((source, listing))) => {
                     if request.wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_commit) {
@@ -125,7 +130,8 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
                     offer.were_tracked = Some(tracking::were_deleted(&source.root, &files));
                 }
                 (Need::Upload { base, positions, changes }, Some((source, listing))) => {
-                    let (source, listing) = (source.clone(), listing.clone());
+                    let source = source.clone();
+                    let listing = listing.clone();
                     let upload = upload::Upload { source, listing, base, changes, positions };
                     offer.image = upload.send(client, &request.wanted.name, is_quiet).await?;
                 }
@@ -157,7 +163,8 @@ fn sources_of(request: &Request, answer: &Answer) -> anyhow::Result<Vec<Source>>
         if let Need::Id { nested } = need {
             let root = PathBuf::from(&checkout.paths[path].absolute);
             ensure!(root.is_absolute(), "the place of {path} is not known");
-            let (project, nested) = (PathBuf::from(&checkout.directory), nested.clone());
+            let project = PathBuf::from(&checkout.directory);
+            let nested = nested.clone();
             sources.push(Source { path: path.clone(), root, project, nested });
         }
     }

@@ -104,7 +104,8 @@ impl Source {
         // The root is followed if it is a link, as by Docker.
         let mut open = vec![(Vec::new(), fs::metadata(&self.root).map_err(|error| unreadable(b"", error))?)];
         // Ignored folders above the present entry. They are sent if an exception brings back something in them.
-        let (mut all, mut waiting) = (Vec::new(), Vec::<Found>::new());
+        let mut all = Vec::new();
+        let mut waiting = Vec::<Found>::new();
         while let Some((path, metadata)) = open.pop() {
             let is_left_out = is_ignored(&path);
             if metadata.is_dir() && (!is_left_out || ignore.has_exceptions()) {
@@ -116,7 +117,9 @@ impl Source {
             }
             waiting.retain(|folder| is_within(&path, &folder.path));
             if is_left_out {
-                waiting.extend(metadata.is_dir().then_some(Found { path, metadata, link: None }));
+                if metadata.is_dir() {
+                    waiting.push(Found { path, metadata, link: None });
+                }
                 continue;
             }
             let link = metadata.is_symlink().then(|| fs::read_link(self.place(&path))).transpose();
@@ -154,7 +157,9 @@ impl Source {
     }
 
     fn list(&self, all: Vec<Found>, caches: Option<&Path>) -> anyhow::Result<Listing> {
-        let (mut cache, mut entries, mut special) = (Cache::open(caches, &self.root), Vec::new(), 0);
+        let mut cache = Cache::open(caches, &self.root);
+        let mut entries = Vec::new();
+        let mut special = 0;
         for Found { path, metadata, link } in all {
             let content = match link {
                 Some(target) => Content::Link(target),

@@ -27,7 +27,8 @@ impl Project {
     }
 
     fn source(&self, path: &str) -> Source {
-        let (project, nested) = (self.0.path().to_owned(), vec!["data".into()]);
+        let project = self.0.path().to_owned();
+        let nested = vec!["data".into()];
         Source { path: path.into(), root: project.join(path).components().collect(), project, nested }
     }
 
@@ -69,7 +70,8 @@ fn too_much_is_refused_with_the_limit_and_the_ways_out() {
     let project = Project::with(&["a/1", "a/2"]);
     for (entries, bytes) in [(MAX_ENTRIES - 2, 0), (0, MAX_BYTES - 5)] {
         let mut budget = Budget::default();
-        (budget.entries, budget.bytes) = (entries, bytes);
+        budget.entries = entries;
+        budget.bytes = bytes;
         let error = scan::scan(&[project.source("./a")], &mut budget, None).unwrap_err().to_string();
         for part in ["250,000 files or 4 GiB", ".skepignore", "--keep-data ./a"] {
             assert!(error.contains(part), "{error}");
@@ -79,10 +81,12 @@ fn too_much_is_refused_with_the_limit_and_the_ways_out() {
 
 #[test]
 fn a_hash_is_remembered_unless_its_file_has_just_changed() {
-    let (project, caches) = (Project::with(&["a"]), tempfile::tempdir().unwrap());
+    let project = Project::with(&["a"]);
+    let caches = tempfile::tempdir().unwrap();
     let file = project.0.path().join("a");
     let is_read = |seconds_later| {
-        let (mut cache, mut is_read) = (Cache::open(Some(caches.path()), &file), false);
+        let mut cache = Cache::open(Some(caches.path()), &file);
+        let mut is_read = false;
         cache.now = std::os::unix::fs::MetadataExt::ctime(&file.metadata().unwrap()) + seconds_later;
         let compute = || {
             is_read = true;
@@ -100,16 +104,16 @@ fn a_hash_is_remembered_unless_its_file_has_just_changed() {
 #[test]
 fn a_change_is_seen_by_a_watch_and_fails_an_upload() {
     let project = Project::with(&["conf/a", "conf/data/x"]);
-    let (source, listing) = (project.source("./conf"), project.listing("./conf").unwrap());
+    let source = project.source("./conf");
+    let listing = project.listing("./conf").unwrap();
     let look = || {
         let mut seen = DefaultHasher::new();
         source.look(&mut seen);
         seen.finish()
     };
-    let (before, upload) = (
-        look(),
-        upload::Upload { source: source.clone(), listing, base: String::new(), changes: None, positions: vec![0] },
-    );
+    let before = look();
+    let upload =
+        upload::Upload { source: source.clone(), listing, base: String::new(), changes: None, positions: vec![0] };
     project.write("conf/data/y", "");
     assert_eq!(look(), before);
     upload.write(std::io::sink(), &ProgressBar::hidden()).unwrap();
@@ -161,7 +165,7 @@ fn git_says_which_files_its_commits_had() {
         assert!(status.unwrap().success(), "{line}");
     }
     let knows = |files: &str| {
-        tracking::were_deleted(&project.source("./app").root, &Vec::from_iter(files.split(' ').map(str::to_owned)))
+        tracking::were_deleted(&project.source("./app").root, &files.split(' ').map(str::to_owned).collect::<Vec<_>>())
     };
     assert_eq!(["old/install.php missing.php", "old/install.php upload"].map(knows), [true, false]);
 }

@@ -32,7 +32,7 @@ pub fn were_deleted(root: &Path, files: &[String]) -> bool {
     let of_commits = git(root, &[&["log", "--format=", "--no-show-signature"], &deleted[..]].concat(), ".".as_ref());
     let of_head = git(root, &["ls-tree", "-r", "-z", "--name-only", "HEAD"], ".".as_ref());
     let lines = [of_commits.unwrap_or_default(), of_head.unwrap_or_default()];
-    let known = BTreeSet::from_iter(lines.iter().flat_map(|lines| lines.split(|byte| *byte == 0)));
+    let known: BTreeSet<_> = lines.iter().flat_map(|lines| lines.split(|byte| *byte == 0)).collect();
     files.iter().all(|file| known.contains(file.as_bytes()))
 }
 

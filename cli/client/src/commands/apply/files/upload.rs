@@ -40,7 +40,8 @@ impl Upload {
         bar.set_message(self.source.path.clone());
         // The connection reports only that the body broke off.
         let cause = Arc::new(OnceLock::new());
-        let (failure, progress) = (Arc::clone(&cause), bar.clone());
+        let failure = Arc::clone(&cause);
+        let progress = bar.clone();
         let chunks = produce(move |out| {
             let written = self.write(out, &progress);
             if let Some(error) = written.as_ref().err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {

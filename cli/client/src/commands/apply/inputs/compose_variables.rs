@@ -14,7 +14,8 @@ type Variables = BTreeMap<String, String>;
 impl InputFlags {
     /// Those of `COMPOSE_FILE`, or else the directory's Compose file with its override.
     pub(super) fn files_of_project(&self, here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
-        let (mut variables, project) = (Variables::new(), here.canonicalize()?);
+        let mut variables = Variables::new();
+        let project = here.canonicalize()?;
         let files = self.variable_files(&project, &project, environment);
         for path in &files.unwrap_or_else(|| vec![project.join(".env")]) {
             // The project reads these files again, and reports their problems then.

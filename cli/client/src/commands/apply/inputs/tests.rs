@@ -218,7 +218,7 @@ fn the_variables_of_compose_choose_the_files() {
         ("COMPOSE_ENV_FILES", "other.env", "prod.yml compose.yml"),
         ("COMPOSE_DISABLE_ENV_FILE", "1", "compose.yml compose.override.yml"),
     ] {
-        assert_eq!(chosen(name, value).unwrap(), Vec::from_iter(expected.split(' ').map(|file| dir.join(file))));
+        assert_eq!(chosen(name, value).unwrap(), expected.split(' ').map(|file| dir.join(file)).collect::<Vec<_>>());
     }
     assert_eq!(
         chosen("COMPOSE_FILE", "gone.yml").unwrap_err().to_string(),

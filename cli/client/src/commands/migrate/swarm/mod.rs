@@ -84,7 +84,7 @@ pub async fn run(flags: SwarmFlags, client: &Client) -> anyhow::Result<()> {
     let mut table = Table::new(&["SERVICE", "STEP", ""]);
     for one in &plan.moves {
         let volumes = one.found.volumes.iter().map(|(name, node)| format!("volume {name} to {}", plan.targets[node]));
-        table.row([one.name.clone(), "move".into(), Vec::from_iter(volumes.chain(one.notes.clone())).join("; ")]);
+        table.row([one.name.clone(), "move".into(), volumes.chain(one.notes.clone()).collect::<Vec<_>>().join("; ")]);
     }
     for name in &plan.done {
         table.row([name.clone(), "none".into(), "it is here already".into()]);
@@ -106,7 +106,7 @@ async fn back(flags: &SwarmFlags, source: &Source, services: &[Value], client: &
     let stopped = services.iter().filter(|service| flags.selects(service) && source::record_of(service).is_some());
     let stopped: BTreeMap<String, &Value> = stopped.map(|service| (text(&service["Spec"]["Name"]), service)).collect();
     ensure!(!stopped.is_empty(), "none of these services was moved");
-    println!("Back to the Swarm: {}", Vec::from_iter(stopped.keys().cloned()).join(" "));
+    println!("Back to the Swarm: {}", stopped.keys().cloned().into_iter().collect::<Vec<_>>().join(" "));
     if !flags.approve("What they have written since the move stays in the volumes here, and is NOT copied back.")? {
         return Ok(());
     }

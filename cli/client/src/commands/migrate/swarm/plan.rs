@@ -77,7 +77,9 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
         secrets: client.get("/secrets").await?,
         volumes: client.get("/skep/volumes").await?,
     };
-    let (mut moves, mut done, mut left) = (Vec::new(), Vec::new(), Vec::new());
+    let mut moves = Vec::new();
+    let mut done = Vec::new();
+    let mut left = Vec::new();
     for service in services.iter().filter(|service| flags.selects(service)) {
         let name = text(&service["Spec"]["Name"]);
         match named(&facts.services, &service["Spec"]["Name"]) {
@@ -93,7 +95,7 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
         let stays = |service: &&Value| {
             record_of(service).is_none() && moves.iter().all(|one| one.service["ID"] != service["ID"])
         };
-        Vec::from_iter(services.iter().filter(stays).map(|service| &service["Spec"]))
+        services.iter().filter(stays).map(|service| &service["Spec"]).collect::<Vec<_>>()
     };
     // Each that stays may keep another one.
     while let Some((at, other)) =
@@ -101,15 +103,17 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
     {
         left.push((moves.remove(at).name, format!("it shares a volume with {other}, which stays")));
     }
-    let ids =
-        |spec: &Value| BTreeSet::from_iter(list(spec, "/TaskTemplate/Networks").iter().map(|one| text(&one["Target"])));
+    let ids = |spec: &Value| {
+        list(spec, "/TaskTemplate/Networks").iter().map(|one| text(&one["Target"])).collect::<BTreeSet<_>>()
+    };
     let others = staying(&moves);
     for one in &mut moves {
         let own = ids(original(&one.service));
-        let neighbours = Vec::from_iter(
-            others.iter().filter(|other| !ids(other).is_disjoint(&own)).map(|other| text(&other["Name"])),
-        );
-        one.notes.extend((!neighbours.is_empty()).then(|| format!("loses its network to {}", neighbours.join(", "))));
+        let neighbours: Vec<_> =
+            others.iter().filter(|other| !ids(other).is_disjoint(&own)).map(|other| text(&other["Name"])).collect();
+        if !neighbours.is_empty() {
+            one.notes.push(format!("loses its network to {}", neighbours.join(", ")));
+        }
     }
     moves.sort_by_key(|one| (one.found.volumes.is_empty(), one.name.clone()));
     let is_used = |secret: &Value| {
@@ -121,9 +125,10 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
         .their_secrets
         .iter()
         .filter(|secret| !is_used(secret) && named(&facts.secrets, &secret["Spec"]["Name"]).is_none());
-    let mut notes = Vec::from_iter(
-        unused.map(|one| format!("The secret {} cannot be read: no service has it.", text(&one["Spec"]["Name"]))),
-    );
+    let mut notes: Vec<_> = unused
+        .map(|one| format!("The secret {} cannot be read: no service has it.", text(&one["Spec"]["Name"])))
+        .into_iter()
+        .collect();
     let unmatched = source.nodes.values().filter(|node| !facts.targets.contains_key(&node.name));
     notes.extend(unmatched.map(|node| format!("No node here takes the place of {} (--to), or its labels.", node.name)));
     let networks = networks.into_iter().map(|network| (text(&network["Name"]), network)).collect();

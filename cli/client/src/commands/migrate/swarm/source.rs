@@ -73,7 +73,8 @@ impl Source {
             } else {
                 format!("ssh://root@{}", text(&node["Status"]["Addr"]))
             };
-            let (address, labels) = (addresses.get(&name).cloned().unwrap_or(default), node["Spec"]["Labels"].clone());
+            let address = addresses.get(&name).cloned().unwrap_or(default);
+            let labels = node["Spec"]["Labels"].clone();
             (text(&node["ID"]), SourceNode { name, labels, address, client: OnceCell::new() })
         };
         let nodes: BTreeMap<_, _> = manager.get::<Vec<Value>>("/nodes").await?.iter().map(read).collect();
@@ -115,7 +116,8 @@ impl Source {
         take: impl AsyncFnOnce(Body) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let docker = self.docker(node).await?;
-        (mount["Target"], mount["ReadOnly"]) = (json!(FOLDER), json!(true));
+        mount["Target"] = json!(FOLDER);
+        mount["ReadOnly"] = json!(true);
         let request = json!({"Image": image, "Cmd": ["none"], "Labels": {LABEL: ""},
             "HostConfig": {"Mounts": [mount], "NetworkMode": "none"}});
         let path = format!(

@@ -27,7 +27,8 @@ const CHUNKED: [(&str, &str); 1] = [("Transfer-Encoding", "chunked")];
 #[boxed(?Send)]
 pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Result<()> {
     label_nodes(plan, source, client).await?;
-    let (mut specs, mut images) = (BTreeMap::new(), BTreeMap::new());
+    let mut specs = BTreeMap::new();
+    let mut images = BTreeMap::new();
     for one in &plan.moves {
         eprintln!("{}: copying its networks, secrets, configs and image", one.name);
         let prepared = prepare(one, plan, (source, client), &mut images).await;
@@ -36,7 +37,7 @@ pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Resul
             prepared.with_context(|| format!("preparing {}; the Swarm's services are unchanged", one.name))?,
         );
     }
-    let mut waiting = Vec::from_iter(&plan.moves);
+    let mut waiting: Vec<_> = plan.moves.iter().collect();
     while !waiting.is_empty() {
         // Those that share volumes move together.
         let mut group = vec![waiting.remove(0)];
@@ -44,7 +45,8 @@ pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Resul
         while let Some(at) = waiting.iter().position(|other| group.iter().any(|one| shares(one, other))) {
             group.push(waiting.remove(at));
         }
-        let (names, began) = (Vec::from_iter(group.iter().map(|one| one.name.as_str())).join(" "), Instant::now());
+        let names = group.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(" ");
+        let began = Instant::now();
         let moved = switch(&group, &specs, plan, (source, client)).await;
         moved.with_context(|| format!("{names} may be down: run this again, or skep import swarm --back {names}"))?;
         println!("{names}: runs here, after {:.1} s", began.elapsed().as_secs_f64());
@@ -90,10 +92,8 @@ async fn switch(
 
 /// It does not watch whether the tasks stay up: the next service may be waiting for its neighbour.
 async fn wait_until_running(client: &Client, name: &str) -> anyhow::Result<()> {
-    let (path, end) = (
-        format!("/services?status=true&filters={}", filters(&[("name", [name.to_owned()])])),
-        Instant::now() + TASK_TIMEOUT,
-    );
+    let path = format!("/services?status=true&filters={}", filters(&[("name", [name.to_owned()])]));
+    let end = Instant::now() + TASK_TIMEOUT;
     loop {
         sleep(POLL).await;
         let services: Vec<Value> = client.get(&path).await?;
@@ -151,7 +151,8 @@ async fn prepare(
     }
     for (kind, word) in [("secrets", "Secret"), ("configs", "Config")] {
         for used in list_mut(&mut spec, &format!("/TaskTemplate/ContainerSpec/{word}s")) {
-            let (name, id) = (text(&used[format!("{word}Name")]), text(&used[format!("{word}ID")]));
+            let name = text(&used[format!("{word}Name")]);
+            let id = text(&used[format!("{word}ID")]);
             let ours = match find(client, kind, &name).await?.filter(|found| found["Spec"]["Name"] == name) {
                 Some(ours) => ours,
                 None => {
@@ -180,7 +181,8 @@ async fn prepare(
 }
 
 async fn load_image(archive: crate::client::Body, client: &Client) -> anyhow::Result<String> {
-    let (answer, mut loaded) = (client.open(Method::POST, "/images/load?quiet=1", &CHUNKED, archive).await?, None);
+    let answer = client.open(Method::POST, "/images/load?quiet=1", &CHUNKED, archive).await?;
+    let mut loaded = None;
     for_each_line(answer, |line| {
         let line: Value = parse(line)?;
         ensure!(line["error"].is_null(), "loading its image: {}", text(&line["error"]));
@@ -200,7 +202,8 @@ async fn read_secret(one: &Move, id: &str, source: &Source) -> anyhow::Result<Ve
     let archive = source
         .read((node, &text(&container["Image"])), mount, async |body| Ok(body.collect().await?.to_bytes()))
         .await?;
-    let (mut archive, mut content) = (tar::Archive::new(&archive[..]), Vec::new());
+    let mut archive = tar::Archive::new(&archive[..]);
+    let mut content = Vec::new();
     archive.entries()?.next().context("Docker has sent an empty archive")??.read_to_end(&mut content)?;
     Ok(content)
 }
@@ -237,7 +240,8 @@ pub async fn remove(client: &Client, name: &str) -> anyhow::Result<()> {
 /// Returns when its tasks have ended.
 async fn remove_service(client: &Client, name: &str) -> anyhow::Result<()> {
     let Some(service) = find(client, "services", name).await? else { return Ok(()) };
-    let (id, end) = (text(&service["ID"]), Instant::now() + TASK_TIMEOUT);
+    let id = text(&service["ID"]);
+    let end = Instant::now() + TASK_TIMEOUT;
     let tasks = tasks_of(client, &id).await?;
     client.call(Method::DELETE, &format!("/services/{id}"), None).await?;
     for task in tasks {

@@ -155,7 +155,7 @@ async fn listed_destinations(client: &Client) -> anyhow::Result<Vec<Destination>
 
 async fn nodes(manager: &Destination) -> anyhow::Result<Vec<Node>> {
     let ids = server::run(manager, &["skep", "node", "ls", "-q"], &[]).await?;
-    let words = Vec::from_iter(["skep", "node", "inspect"].into_iter().chain(ids.split_whitespace()));
+    let words: Vec<_> = ["skep", "node", "inspect"].into_iter().chain(ids.split_whitespace()).collect();
     parse(server::run(manager, &words, &[]).await?.as_bytes())
 }
 

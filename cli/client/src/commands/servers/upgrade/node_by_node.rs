@@ -47,7 +47,9 @@ pub async fn run(servers: &[Server], sources: &Sources, flags: &Flags) -> anyhow
         |server: &Server| is_manager(server) && last_manager.is_none_or(|last| last.destination == server.destination);
     // An interrupted run may not have seen its last node stay up.
     let last = order.iter().map(|(_, server)| *server).rfind(|server| server.is_current(sources));
-    if let Some(server) = last.filter(|_| due().next().is_some()) {
+    if let Some(server) = last
+        && due().next().is_some()
+    {
         let outcome = await_return(server, manager, &BTreeMap::new()).await;
         conclude(server, outcome, is_last_manager(server)).await.with_context(|| stopped(server))?;
     }

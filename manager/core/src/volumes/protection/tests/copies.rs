@@ -72,7 +72,8 @@ fn a_copy_from_before_a_new_volume_takes_over_if_that_is_empty_or_with_consent()
         let before = world.record().standbys[0].epoch;
         world.update_service(id, |service| {
             let mut added = service.spec.task.containers[0].mounts[0].clone();
-            (added.source, added.target) = ("log".into(), "/log".into());
+            added.source = "log".into();
+            added.target = "/log".into();
             service.spec.task.containers[0].mounts.push(added);
         });
         world.pass(MINUTE);

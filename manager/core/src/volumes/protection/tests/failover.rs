@@ -156,7 +156,7 @@ fn a_second_failover_keeps_the_loss_of_the_first() {
         world.set_state(owner, NodeState::Down);
         complete(&mut world, standby);
     }
-    assert_eq!(Vec::from_iter(world.record().failovers.into_iter().map(|one| one.from)), ["n1", "n2"]);
+    assert_eq!(world.record().failovers.into_iter().map(|one| one.from).collect::<Vec<_>>(), ["n1", "n2"]);
     world.recover(RecoveryRequest { acknowledge: true, ..RecoveryRequest::default() }).unwrap();
     assert_eq!(world.record().failovers, []);
 }

@@ -28,7 +28,10 @@ fn restore(world: &mut World) {
         world.update_node(node, |node| node.state = NodeState::Unknown);
     }
     world.now = world.now.after(MINUTE);
-    let (id, meta, path, content) = (DocumentId(7), Meta::default(), restored_path(), ApiSetting {}.content());
+    let id = DocumentId(7);
+    let meta = Meta::default();
+    let path = restored_path();
+    let content = ApiSetting {}.content();
     world.apply(Change::create(&Document { id, meta, path, content }));
     // The leader soon writes the record of a silent node again, which is no report of that node.
     world.update_node(world.named("n3"), |node| node.message = "no heartbeat".into());
@@ -48,7 +51,8 @@ fn only_scheduled_backups_of_the_same_data_expire_each_other() {
 
     let n1 = world.named("n1");
     world.update_node(n1, |node| node.description.empty_volumes = vec!["data".into()]);
-    let (state, empty) = (world.view(), VolumeChoice { empty: true, ..VolumeChoice::default() });
+    let state = world.view();
+    let empty = VolumeChoice { empty: true, ..VolumeChoice::default() };
     let changes = choice::choose(&state, "data", state.nodes().get(n1).unwrap(), &empty, &mut rand::rng()).unwrap();
     world.propose(vec![changes.into()]);
     assert_ne!(next_scheduled(&mut world).0, first);

@@ -134,7 +134,7 @@ fn pre_deploy_steps_that_the_copy_lacks_run_again_before_their_service() {
     end_step(&mut world, web, TaskState::Failed);
     assert_eq!(steps(&world, web), [true], "the database was still recovering");
     end_step(&mut world, web, TaskState::Complete);
-    assert_eq!(Vec::from_iter(world.running(web).iter().map(|task| task.spec_version)), [version]);
+    assert_eq!(world.running(web).iter().map(|task| task.spec_version).collect::<Vec<_>>(), [version]);
 }
 
 #[test]
@@ -159,7 +159,8 @@ fn the_failover_of_one_replica_restarts_nothing() {
         labelled("data{{.Task.Slot}}", AUTO)(spec);
     });
     let web = add(&mut world, "web", |_| {});
-    let (state, before) = (world.view(), running(&world, web));
+    let state = world.view();
+    let before = running(&world, web);
     let record = &state.volumes_named("data1")[0];
     let standby = state.nodes().get(record.standbys[0].node).unwrap().description.hostname.clone();
     world.set_state(&record.owner_name, NodeState::Down);

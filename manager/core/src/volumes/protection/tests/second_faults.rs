@@ -35,7 +35,8 @@ fn the_second_failover_within_two_minutes_continues_although_the_owner_is_back()
 
 #[test]
 fn an_owner_that_flaps_continues_if_no_standby_takes_over() {
-    let (mut silent, mut outdated) = (flapping(MINUTE), flapping(MINUTE));
+    let mut silent = flapping(MINUTE);
+    let mut outdated = flapping(MINUTE);
     silent.pass(MINUTE);
     outdated.is_fenced("n2", 60 * MINUTE);
     for world in [silent, outdated] {

@@ -25,10 +25,11 @@ fn stopping() -> (World, ServiceId) {
 #[test]
 fn a_standby_takes_over_after_a_round_that_began_after_the_seal() {
     let (mut world, id) = stopping();
-    let (epoch, order) = (world.record().epoch, |world: &World| {
+    let epoch = world.record().epoch;
+    let order = |world: &World| {
         let order = world.orders("n2").standbys.remove(0);
         (order.last_round, order.is_promoted)
-    });
+    };
     assert_eq!(order(&world), (None, false));
     world.reports("n1", TransferReport::new("data", epoch, TransferStage::Fenced));
     assert_eq!(order(&world), (Some(epoch), false));
@@ -60,7 +61,7 @@ fn tasks_without_data_leave_and_the_others_are_not_waited_for() {
     let web = world.deploy("web", 3, |_| ());
     let pending = |world: &World| {
         let state = world.view();
-        Vec::from_iter(departure::pending(&state, state.nodes().get(world.named("n1")).unwrap()))
+        departure::pending(&state, state.nodes().get(world.named("n1")).unwrap()).into_iter().collect::<Vec<_>>()
     };
     world.update_node(world.named("n1"), |node| node.description.departure = Some(Departure::Shutdown));
     assert_eq!(pending(&world), ["web"]);

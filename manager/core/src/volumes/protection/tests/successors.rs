@@ -6,7 +6,8 @@ use super::*;
 
 /// Reports a stage, and a copy that is younger than `seconds`.
 fn reports(world: &mut World, node: &str, stage: TransferStage, seconds: u64) {
-    let (epoch, bound) = (world.orders(node).standbys[0].epoch, Duration::from_secs(seconds));
+    let epoch = world.orders(node).standbys[0].epoch;
+    let bound = Duration::from_secs(seconds);
     world.reports(
         node,
         TransferReport { lag: Some(Lag { bound, worst: bound }), ..TransferReport::new("data", epoch, stage) },
