@@ -1,4 +1,4 @@
-//! The recorded stacks of `api/manifest/src/{compose,kube}/testdata` on a lab, one after another, with stand-in images: what runs,
+//! The recorded stacks of `manifest/src/{compose,kube}/testdata` on a lab, one after another, with stand-in images: what runs,
 //! answers and goes, and what cannot run here. `tests/scripts/stacks` starts it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -261,7 +261,7 @@ fn one(lab: &Lab, stack: &Stack) -> anyhow::Result<()> {
 
 fn source(stack: &Stack) -> PathBuf {
     let kind = if stack.is_kube { "kube" } else { "compose" };
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/manifest/src").join(kind).join("testdata");
+    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifest/src").join(kind).join("testdata");
     all.join(format!("{}.yml", stack.name))
 }
 

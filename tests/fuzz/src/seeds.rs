@@ -35,11 +35,11 @@ pub fn dockerfile() -> Seeds {
 }
 
 pub fn compose() -> Seeds {
-    files("api/manifest/src/compose/testdata", ".yml")
+    files("manifest/src/compose/testdata", ".yml")
 }
 
 pub fn manifest() -> Seeds {
-    files("api/manifest/src/kube/testdata", ".yml")
+    files("manifest/src/kube/testdata", ".yml")
 }
 
 pub fn objects() -> Seeds {

@@ -44,7 +44,7 @@ fn every_recorded_stack_is_exported_as_manifests_that_change_nothing() {
     lab.docker("m1", "node update --availability drain m1").unwrap();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(".env"), "DB_PASSWORD=x\nACME_EMAIL=ops@example.org\n").unwrap();
-    let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/manifest/src");
+    let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifest/src");
     for name in RECORDED {
         let file = dir.path().join("stack.yml");
         // Published ports of one stack are free again once its services are gone.

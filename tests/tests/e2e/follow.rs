@@ -183,7 +183,7 @@ fn a_repository_reaches_nothing_of_the_manager_and_a_failed_commit_leaves_the_ol
     let of_manager = lab.root("m1").join("private.env");
     std::fs::write(&of_manager, "A=1\n").unwrap();
     std::os::unix::fs::symlink(&of_manager, git.tree().join("link")).unwrap();
-    shop.write(&[("other.age", include_str!("../../../api/stack/src/sealed/testdata/by-age.txt"))]);
+    shop.write(&[("other.age", include_str!("../../../manager/stacks/src/sealed/testdata/by-age.txt"))]);
     let with = |line: &str| COMPOSE.replace("    build: .\n", &format!("    build: .\n    {line}\n"));
     for (compose, reason) in [
         (with("env_file: link"), "it is a link to"),

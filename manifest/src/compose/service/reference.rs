@@ -173,7 +173,7 @@ fn every_key_has_an_example() {
 
 #[test]
 fn the_page_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compose-keys.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compose-keys.md");
     let page = page();
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
