@@ -119,13 +119,16 @@ async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackErr
         if !settled.images.insert(image.clone()) && known.get(&image).is_none_or(is_safe) {
             continue;
         }
-        let holders = holders(backend, &*state, &image).await?;
-        if holders.is_empty() {
+        let survey = survey(backend, &*state, &image).await?;
+        if !survey.unanswered.is_empty() {
+            settled.images.remove(&image);
+            is_complete = false;
+        } else if survey.holders.is_empty() {
             settled.unfound.insert(image.clone());
         }
-        if is_local(&image, &holders, &known) {
-            let copies =
-                replicate(backend, &*state, &image, stack, holders.into_iter().map(|(node, _)| node).collect()).await;
+        if is_local(&image, &survey.holders, &known) {
+            let copies = replicate(backend, &*state, &image, stack, &survey).await;
+            let copies = with_unanswered(copies, &survey.unanswered);
             is_complete &= copies.error.is_empty();
             if known.get(&image) != Some(&copies) {
                 record(&*control, &[(image, Some(copies))].into()).await?;
@@ -197,6 +200,17 @@ pub async fn holders(
     state: &dyn ClusterState,
     image: &str,
 ) -> Result<Vec<(NodeId, SharedManifest)>, StackError> {
+    Ok(survey(backend, state, image).await?.holders)
+}
+
+/// What the nodes say about an image.
+struct Survey {
+    holders: Vec<(NodeId, SharedManifest)>,
+    /// Recorded holders that are not down and have not answered, as after an election. They may still have the image.
+    unanswered: Vec<NodeId>,
+}
+
+async fn survey(backend: &Backend, state: &dyn ClusterState, image: &str) -> Result<Survey, StackError> {
     let recorded = state.local_images()?.images.remove(image).unwrap_or_default().nodes;
     let users = state.services().into_iter().filter(|service| service.spec.task.images().any(|own| own == image));
     let running: BTreeSet<_> =
@@ -205,12 +219,32 @@ pub async fn holders(
     nodes.sort_by_key(|node| {
         (!recorded.contains(&node.id), node.manager.is_none(), !running.contains(&node.id), node.id)
     });
-    // A node that does not answer is no copy to count on.
     let ask = |node: NodeId| async move {
-        Some((node, timeout(ANSWER, backend.remote.image(node, image, None)).await.ok()?.ok()?.manifest?))
+        Some((node, timeout(ANSWER, backend.remote.image(node, image, None)).await.ok()?.ok()?.manifest))
     };
     let questions: Vec<_> = nodes.iter().take(ASKED).map(|node| ask(node.id)).collect();
-    Ok(join_all(questions).await.into_iter().flatten().collect())
+    let mut unanswered = recorded;
+    unanswered.retain(|id| state.node(*id).is_some_and(|node| node.state != NodeState::Down));
+    let mut holders = Vec::new();
+    for (node, manifest) in join_all(questions).await.into_iter().flatten() {
+        unanswered.retain(|id| *id != node);
+        if let Some(manifest) = manifest {
+            holders.push((node, manifest));
+        }
+    }
+    Ok(Survey { holders, unanswered })
+}
+
+/// A holder that has not answered stays in the record, until confirmed copies take all places.
+fn with_unanswered(mut confirmed: ImageCopies, unanswered: &[NodeId]) -> ImageCopies {
+    if unanswered.is_empty() {
+        return confirmed;
+    }
+    confirmed.nodes.extend_from_slice(unanswered);
+    confirmed.nodes.truncate(COPIES);
+    confirmed.nodes.sort_unstable();
+    let error = if confirmed.nodes.len() < COPIES { "the node that has it does not answer" } else { "" };
+    ImageCopies { nodes: confirmed.nodes, error: error.into() }
 }
 
 /// Has two nodes keep an image now, without waiting for the keeper's next pass.
@@ -220,22 +254,25 @@ pub async fn secure(
     image: &str,
     stack: &str,
 ) -> Result<ImageCopies, StackError> {
-    let nodes = holders(backend, state, image).await?.into_iter().map(|(node, _)| node).collect();
-    Ok(replicate(backend, state, image, Some(stack.to_owned()), nodes).await)
+    let survey = survey(backend, state, image).await?;
+    Ok(replicate(backend, state, image, Some(stack.to_owned()), &survey).await)
 }
 
+/// Returns the confirmed copies: a node that does not answer is no copy to count on.
 async fn replicate(
     backend: &Backend,
     state: &dyn ClusterState,
     image: &str,
     stack: Option<String>,
-    mut nodes: Vec<NodeId>,
+    survey: &Survey,
 ) -> ImageCopies {
+    let mut nodes: Vec<NodeId> = survey.holders.iter().map(|(node, _)| *node).collect();
     if nodes.is_empty() {
         return ImageCopies { nodes, error: "no node that is up has it".into() };
     }
     let mut others: Vec<_> =
         state.nodes().into_iter().filter(|node| can_keep(node) && !nodes.contains(&node.id)).collect();
+    others.retain(|node| !survey.unanswered.contains(&node.id));
     // In a large cluster, images are looked for on managers.
     others.sort_by_key(|node| (node.manager.is_none(), node.id));
     let mut error = String::new();
@@ -300,5 +337,19 @@ mod tests {
         assert_eq!(settled.images.len(), 2);
         settled.among(vec![stayed, returned]);
         assert_eq!(settled.images.into_iter().collect::<Vec<_>>(), ["found"]);
+    }
+
+    #[test]
+    fn a_holder_that_does_not_answer_stays_in_the_record_until_it_is_replaced() {
+        let copies = |nodes: &[u128], error: &str| ImageCopies {
+            nodes: nodes.iter().copied().map(NodeId).collect(),
+            error: error.into(),
+        };
+        let lost = copies(&[], "no node that is up has it");
+        assert_eq!(with_unanswered(lost.clone(), &[]), lost);
+        assert_eq!(with_unanswered(lost.clone(), &[NodeId(1), NodeId(2)]), copies(&[1, 2], ""));
+        assert_eq!(with_unanswered(lost, &[NodeId(2)]), copies(&[2], "the node that has it does not answer"));
+        assert_eq!(with_unanswered(copies(&[2], "n3: refused"), &[NodeId(1)]), copies(&[1, 2], ""));
+        assert_eq!(with_unanswered(copies(&[2, 3], ""), &[NodeId(1)]), copies(&[2, 3], ""));
     }
 }
