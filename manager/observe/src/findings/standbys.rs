@@ -463,4 +463,27 @@ mod tests {
             ["Failed: The standby of the volume data on node w1 is more than 5m behind"]
         );
     }
+
+    #[test]
+    fn each_damaged_standby_is_a_finding() {
+        let mut world = Sample::new(&["m1", "w1", "w2"]);
+        let mut record = volume("data", &world.nodes[0], &[("skep.standby", "2"), ("skep.backup", "@daily")]);
+        for name in ["w1", "w2"] {
+            let difference = CopyDifference { at: world.now, what: "t is missing".into(), is_repaired: false };
+            let check = Some(CopyCheck { verified_at: None, difference: Some(difference) });
+            let report = TransferReport { check, ..TransferReport::new("data", 7, TransferStage::CaughtUp) };
+            world.node(name).description.transfers = vec![report];
+            record.standbys.push(Standby::new(world.node(name).id, 7));
+        }
+        let mut overview = world.overview();
+        overview.volumes.push(record.into());
+        let found = find_all(&overview);
+        let problems: Vec<&str> = found.iter().map(|finding| finding.problem.as_str()).collect();
+        let expected = [
+            "The copy of the volume data on node w1 is damaged: t is missing",
+            "The copy of the volume data on node w2 is damaged: t is missing",
+        ];
+        assert_eq!(problems, expected);
+        assert_ne!(found[0].key(), found[1].key());
+    }
 }

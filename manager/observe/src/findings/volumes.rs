@@ -52,12 +52,22 @@ pub fn explain(overview: &Overview, volume: &str, problem: &VolumeProblem) -> Di
         advice.extend(recoveries(overview, record));
     }
     let word = quote(volume);
-    advice.extend([
-        Advice::command("See which nodes have a copy", "skep volume ls --cluster"),
-        Advice::command("Use the copy on another node, which may be older", format!("skep volume use {word} NODE")),
-        Advice::command("Or give up the data, and start empty", format!("skep volume use {word} NODE --empty")),
-    ]);
+    advice.push(Advice::command("See which nodes have a copy", "skep volume ls --cluster"));
+    if has_other_copy(overview, volume, node) {
+        let text = "Use the copy on another node, which may be older";
+        advice.push(Advice::command(text, format!("skep volume use {word} NODE")));
+    }
+    advice
+        .push(Advice::command("Or give up the data, and start empty", format!("skep volume use {word} NODE --empty")));
     Diagnosis { short: format!("its volume {volume} {place}{condition}"), cause, advice }
+}
+
+/// Whether `skep volume use` has a copy to choose. It needs a volume of that name, which a standby's copy is not.
+fn has_other_copy(overview: &Overview, volume: &str, present: Option<&NodeOverview>) -> bool {
+    overview.nodes.iter().any(|other| {
+        let is_present = present.is_some_and(|present| present.node.id == other.node.id);
+        !is_present && !other.is_lost() && other.node.description.has_volume(volume)
+    })
 }
 
 /// The data is sound and within reach, so no advice gives it up.
@@ -169,7 +179,9 @@ pub fn recoveries(overview: &Overview, record: &ClusterVolume) -> Vec<Advice> {
 #[cfg(test)]
 mod tests {
     use skep_proto::model::backup::{BackupHistory, SavedBackup};
+    use skep_proto::model::standby::{CopyCheck, CopyDifference};
     use skep_proto::model::status::{FilterCount, NodeNames};
+    use skep_proto::model::transfer::{TransferReport, TransferStage};
 
     use super::*;
     use crate::overview::testing::{Observed, Sample, volume};
@@ -210,7 +222,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let mut record = volume("data", &world.nodes[1], &[]);
-        assert_eq!(commands(&record), ["", "skep volume ls --cluster", "skep volume use data NODE"]);
+        assert_eq!(commands(&record), ["", "skep volume ls --cluster", "skep volume use data NODE --empty"]);
         record.standbys.push(Standby::new(world.nodes[0].id, 1));
         record.backups = Some(BackupHistory { last: Some(SavedBackup::default()), ..BackupHistory::default() });
         let restore = "skep volume restore data --node-is-off";
@@ -242,5 +254,43 @@ mod tests {
             found.advice.iter().map(|advice| &advice.command).collect::<Vec<_>>(),
             ["skep doctor --node w1", "skep volume move data NODE"]
         );
+    }
+
+    #[test]
+    fn another_copy_is_offered_only_if_a_node_that_is_up_has_one() {
+        let is_offered = |world: &Sample| {
+            let found = explain(&world.overview(), "data", &on_w1());
+            found.advice.iter().any(|advice| advice.command == "skep volume use data NODE")
+        };
+        let mut world = Sample::new(&["m1", "w1", "w2"]);
+        world.node("w1").description.volumes.push("data".into());
+        world.node("w1").spec.availability = Availability::Drain;
+        assert!(!is_offered(&world));
+        world.node("w2").description.volumes.push("data".into());
+        assert!(is_offered(&world));
+        world.node("w2").state = NodeState::Down;
+        assert!(!is_offered(&world));
+    }
+
+    #[test]
+    fn a_failover_needs_consent_only_if_all_copies_are_damaged() {
+        let mut world = Sample::new(&["m1", "w1", "w2"]);
+        world.node("w1").state = NodeState::Down;
+        let mut record = volume("data", &world.nodes[1], &[]);
+        record.is_leased = true;
+        record.standbys = vec![Standby::new(world.nodes[0].id, 7), Standby::new(world.nodes[2].id, 7)];
+        for (damaged, failover) in
+            [("m1", "skep volume failover data"), ("w2", "skep volume failover data --accept-loss")]
+        {
+            let difference = CopyDifference { at: world.now, what: "t is missing".into(), is_repaired: false };
+            let check = Some(CopyCheck { verified_at: None, difference: Some(difference) });
+            let report = TransferReport { check, ..TransferReport::new("data", 7, TransferStage::CaughtUp) };
+            world.node(damaged).description.transfers = vec![report];
+            let mut overview = world.overview();
+            overview.volumes.push(record.clone().into());
+            let found = explain(&overview, "data", &on_w1());
+            let commands: Vec<&str> = found.advice.iter().map(|advice| advice.command.as_str()).collect();
+            assert_eq!(commands, ["", failover, "skep volume ls --cluster", "skep volume use data NODE --empty"]);
+        }
     }
 }
