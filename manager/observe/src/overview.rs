@@ -197,6 +197,11 @@ impl NodeOverview {
         self.node.state == NodeState::Unknown && !self.name().is_empty()
     }
 
+    /// The managers refuse the release that it last reported.
+    pub fn is_outdated(&self) -> bool {
+        skep_proto::model::version::is_outdated(&self.node.description.engine_version)
+    }
+
     pub fn is_manager(&self) -> bool {
         self.node.spec.role == NodeRole::Manager
     }

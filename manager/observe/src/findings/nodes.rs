@@ -80,9 +80,9 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     let silent: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_silent()).collect();
     let mut found = Vec::new();
     if lost.len() > SINGLE {
-        found.push(several_down(overview, &lost));
+        found.push(with_refusal(overview, several_down(overview, &lost), &lost));
     } else {
-        found.extend(lost.into_iter().map(|node| down(overview, node, false)));
+        found.extend(lost.into_iter().map(|node| with_refusal(overview, down(overview, node, false), &[node])));
     }
     // Each has a command of its own.
     found.extend(former.iter().take(NAMES).map(|node| down(overview, node, true)));
@@ -92,11 +92,45 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
         last.cause += &format!(" Of {} old nodes, the first {NAMES} are listed.", number(former.len()));
     }
     if silent.len() > SINGLE {
-        found.push(several_silent(overview, &silent));
+        found.push(with_refusal(overview, several_silent(overview, &silent), &silent));
     } else {
-        found.extend(silent.into_iter().map(one_silent));
+        found.extend(silent.into_iter().map(|node| with_refusal(overview, one_silent(node), &[node])));
     }
     found
+}
+
+/// Explains which of the absent `nodes` the managers refuse. If that is all of them, it replaces the general cause and
+/// advice: neither a start of the daemon nor a repair of the network brings such a node back.
+fn with_refusal(overview: &Overview, mut finding: Finding, nodes: &[&NodeOverview]) -> Finding {
+    let outdated: Vec<&NodeOverview> = nodes.iter().copied().filter(|node| node.is_outdated()).collect();
+    if outdated.is_empty() {
+        return finding;
+    }
+    let releases: BTreeSet<&str> = outdated.iter().map(|node| node.node.description.engine_version.as_str()).collect();
+    let releases: Vec<&str> = releases.into_iter().collect();
+    let refusal = format!(
+        "The managers refuse releases before {OLDEST_RELEASE}, and {} last ran {}.",
+        list(&outdated),
+        releases.join(" or ")
+    );
+    let upgrade = Advice::command("Complete the upgrade", "skep cluster upgrade");
+    if outdated.len() < nodes.len() {
+        finding.cause = format!("{} {refusal}", finding.cause);
+        finding.advice.insert(0, upgrade);
+        return finding;
+    }
+    let subject = if nodes.len() == 1 { "It has" } else { "They have" };
+    finding.cause = format!("{refusal}{}", data_sentence(overview, subject, nodes));
+    finding.advice = vec![upgrade];
+    if let [node] = nodes
+        && node.is_lost()
+        && !node.node.host_answers()
+    {
+        finding
+            .advice
+            .push(Advice::command("If the host is gone for good, remove the node", removal(node, node.name())));
+    }
+    finding
 }
 
 fn one_silent(node: &NodeOverview) -> Finding {
@@ -362,5 +396,32 @@ mod tests {
     #[test]
     fn a_manager_without_a_leader_may_be_cut_off() {
         assert!(no_leader(None).advice[0].text.starts_with("Try another manager first"));
+    }
+
+    #[test]
+    fn a_refused_node_is_to_be_upgraded() {
+        let mut world = Sample::new(&["m1", "w1"]);
+        world.node("w1").description.engine_version = "0.5.0".into();
+        world.node("w1").description.health.get_or_insert_default().host_answers = true;
+        for state in [NodeState::Unknown, NodeState::Down] {
+            world.node("w1").state = state;
+            let found = find_nodes(&world.overview()).remove(0);
+            assert_eq!(found.cause, "The managers refuse releases before 0.6.0, and w1 last ran 0.5.0.");
+            let commands: Vec<&str> = found.advice.iter().map(|advice| advice.command.as_str()).collect();
+            assert_eq!(commands, ["skep cluster upgrade"]);
+        }
+    }
+
+    #[test]
+    fn a_finding_of_many_nodes_names_the_refused_ones() {
+        let mut world = Sample::new(&["m1", "w1", "w2", "w3"]);
+        for (name, release) in [("w1", "0.4.0"), ("w2", "0.5.0"), ("w3", "0.6.0")] {
+            world.node(name).state = NodeState::Down;
+            world.node(name).description.engine_version = release.into();
+        }
+        let found = find_nodes(&world.overview()).remove(0);
+        assert!(found.cause.ends_with("and w1, w2 last ran 0.4.0 or 0.5.0."), "{}", found.cause);
+        assert_eq!(found.advice[0].command, "skep cluster upgrade");
+        assert_eq!(found.advice[1].command, "skep doctor");
     }
 }

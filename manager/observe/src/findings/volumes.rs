@@ -142,6 +142,10 @@ pub fn is_available(overview: &Overview, record: &ClusterVolume) -> bool {
 }
 
 pub fn start_again(node: &NodeOverview) -> Advice {
+    if node.is_outdated() {
+        let text = format!("Upgrade node {}: the task continues there with its data", node.name());
+        return Advice::command(&text, "skep cluster upgrade");
+    }
     Advice::text(&format!("Start node {} again: the task continues there with its data", node.name()))
 }
 
