@@ -6,9 +6,12 @@
 //!
 //! | certificate | `swarm.json` | then |
 //! |---|---|---|
-//! | manager | no Raft id | request one, save it, start |
+//! | manager | no Raft id | request one, create the Raft directory, save the id, start |
 //! | manager | a Raft id | start with it; also after the disk with its log failed |
 //! | worker | a Raft id | stop, delete the id, remove the Raft directory |
+//!
+//! A Raft id is saved only while the directory has its keys, also by `swarm init`, a restore and `--force-new-cluster`.
+//! So an id without them means that the directory was lost.
 //!
 //! While the cluster is locked, this module also keeps the node's TLS key sealed.
 
@@ -25,7 +28,7 @@ use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
 use skep_io::task::boxed;
 use skep_manager::raft::config::Config as RaftConfig;
-use skep_manager::raft::keys::UnlockKey;
+use skep_manager::raft::keys::{DataKeys, UnlockKey};
 use skep_manager::rpc::inlet::Inlet;
 use skep_manager::{Config as ManagerConfig, Manager, ManagerDeps, NewCluster, Ways, ca, membership};
 use skep_proto::model::NodeRole;
@@ -131,9 +134,21 @@ impl ManagerRole {
 
     async fn start_new(&self, number: u64) -> anyhow::Result<()> {
         // The files of an earlier membership have another Raft id.
-        remove_dir(&self.root.join("raft"))?;
+        self.update_saved(|saved| saved.raft_id = None)?;
+        self.create_raft_dir(number)?;
         self.update_saved(|saved| saved.raft_id = Some(number))?;
         self.start(number, None, None).await
+    }
+
+    /// Replaces the Raft directory by one that has only new keys.
+    fn create_raft_dir(&self, number: u64) -> anyhow::Result<()> {
+        let dir = self.root.join("raft");
+        remove_dir(&dir)?;
+        let cluster = self.connector.live().identity().cluster;
+        let mut raft = RaftConfig::new(number, cluster.0.to_be_bytes());
+        let disk = self.host.open_raft(&dir, &mut raft).with_context(|| format!("cannot use {}", dir.display()))?;
+        DataKeys::open(&*disk, None)?;
+        Ok(())
     }
 
     async fn request_raft_id(&self, managers: &[SocketAddr]) -> anyhow::Result<u64> {
@@ -163,6 +178,9 @@ impl ManagerRole {
         new_cluster: Option<NewCluster>,
         unlock: Option<UnlockKey>,
     ) -> anyhow::Result<()> {
+        if new_cluster.is_none() {
+            check_raft_dir(&self.root.join("raft"))?;
+        }
         let SavedMembership { listen, advertise, .. } = self.saved();
         let identity = self.connector.live().identity();
         // For a new cluster a wrong address is an error. An existing manager also starts while its link is down.
@@ -345,6 +363,20 @@ impl ManagerRole {
     }
 }
 
+/// Refuses the lost directory of a saved Raft id. With an empty log, the manager could vote twice in a term, or help to
+/// elect a leader that lacks acknowledged entries.
+pub fn check_raft_dir(dir: &Path) -> anyhow::Result<()> {
+    let has_keys = dir.join("keys").try_exists().with_context(|| format!("cannot use {}", dir.display()))?;
+    anyhow::ensure!(
+        has_keys,
+        "the raft log is damaged: {} is gone, or has lost its file `keys`. Acknowledged writes may be lost on this \
+         manager, so it does not start. Remove it on another manager (`skep node demote NODE`, `skep node rm NODE`), \
+         let it leave with --force, and join it again. If no other manager is left, restore a backup",
+        dir.display()
+    );
+    Ok(())
+}
+
 /// Removes a directory, if it exists.
 pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_dir_all(path) {
@@ -352,5 +384,24 @@ pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
             Err(error).with_context(|| format!("removing {}", path.display()))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_manager::raft::disk::Folder;
+
+    use super::*;
+
+    #[test]
+    fn a_removed_or_emptied_raft_directory_is_refused_and_one_without_a_log_yet_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("raft");
+        let refusal = || check_raft_dir(&dir).unwrap_err().to_string();
+        assert!(refusal().starts_with("the raft log is damaged"));
+        let folder = Folder::open(&dir).unwrap();
+        assert!(refusal().starts_with("the raft log is damaged"));
+        DataKeys::open(&folder, None).unwrap();
+        check_raft_dir(&dir).unwrap();
     }
 }

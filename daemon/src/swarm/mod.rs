@@ -355,6 +355,8 @@ impl NodeSwarm {
         let credentials = self.disk.load()?.context("the node's certificate is missing")?;
         let dir = self.config.root.join("raft");
         let new = self.config.root.join("raft.new");
+        // Opening a lost directory would give it new keys, and so hide the loss.
+        manager_role::check_raft_dir(&dir)?;
         manager_role::remove_dir(&new)?;
         let identity = credentials.identity;
         let config = skep_manager::Config {
