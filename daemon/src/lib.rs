@@ -100,7 +100,7 @@ pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
 
 #[boxed(?Send)]
 async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
-    let _lock = lock(&config)?;
+    lock_until_exit(&config)?;
     xfs::mount(&config.root)?;
     let early = api::Early::open(&config.api).await?;
     config.notes.iter().for_each(|note| tracing::info!("{note}"));
@@ -239,6 +239,12 @@ fn serve_kubernetes(
         api.run(settings, stop).await;
         Ok(())
     }
+}
+
+/// Takes the lock, and leaves its release to the kernel. Tasks and threads keep databases open after the function that
+/// started them has returned, some until the process ends.
+fn lock_until_exit(config: &Config) -> anyhow::Result<()> {
+    lock(config).map(std::mem::forget)
 }
 
 /// Creates the daemon's directories and takes the lock: two daemons on one root would destroy each other's containers.

@@ -8,14 +8,14 @@ use skep_agent::gateway::Gateway;
 
 use super::config::Config;
 use super::network::ClusterNetwork;
-use super::{data_path, lock, node, shutdown};
+use super::{data_path, lock_until_exit, node, shutdown};
 
 /// Stops all containers, and removes their network: links, firewall rules, the gateway and `skep net`.
 ///
 /// # Errors
 /// When a daemon runs, or something cannot be removed.
 pub async fn run(config: Config) -> anyhow::Result<ExitCode> {
-    let _lock = lock(&config)?;
+    lock_until_exit(&config)?;
     let program = std::env::current_exe().context("finding the path of skep")?;
     let containers = node::open_containers(&config).await?;
     containers.stop_all(shutdown::MAX_STOP_TIMEOUT).await;

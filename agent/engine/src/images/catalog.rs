@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
 use skep_io::file;
 use skep_proto::digest::Digest;
@@ -34,6 +35,9 @@ const FORMAT: TableDefinition<'_, (), u64> = TableDefinition::new("format");
 const CURRENT_FORMAT: u64 = 1;
 /// The database has a few kilobytes for each image, and reads come from memory.
 const CACHE_BYTES: usize = 1 << 20;
+/// How often, and after what pause, the database is tried again while another process has it open.
+const OPEN_RETRIES: usize = 250;
+const OPEN_PAUSE: Duration = Duration::from_millis(20);
 
 /// The persistent record of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -282,15 +286,27 @@ impl Catalog {
 
 fn open(path: &Path) -> Result<(Database, State), ImageError> {
     let fail = |e: redb::Error| ImageError::database(format_args!("open {}", path.display()), e);
-    let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES);
-    let database = builder.create(path).map_err(|e| fail(e.into()))?;
+    let database = open_when_closed(path, || std::thread::sleep(OPEN_PAUSE)).map_err(|e| fail(e.into()))?;
     let format = prepare(&database).map_err(fail)?;
     if format != CURRENT_FORMAT {
         return Err(ImageError::Unsupported(format!("format {format} of {}", path.display())));
     }
     let state = load(&database, path)?;
     Ok((database, state))
+}
+
+/// Waits for a daemon that is ending. One of 0.6.0 releases the root's lock before it closes the database, and the
+/// kernel closes the files of a process in no defined order.
+fn open_when_closed(path: &Path, mut pause: impl FnMut()) -> Result<Database, DatabaseError> {
+    let mut builder = Database::builder();
+    builder.set_cache_size(CACHE_BYTES);
+    for _ in 0..OPEN_RETRIES {
+        match builder.create(path) {
+            Err(DatabaseError::DatabaseAlreadyOpen) => pause(),
+            opened => return opened,
+        }
+    }
+    builder.create(path)
 }
 
 /// Whether the file has wrong content, in contrast to a disk that is full or does not answer.
@@ -407,4 +423,18 @@ pub fn with_use_at(stored: &StoredImage, now: Timestamp) -> Option<ImageRecord> 
     const INTERVAL: u64 = 3_600_000;
     (now.0 >= stored.record.used_at.saturating_add(INTERVAL))
         .then(|| ImageRecord { used_at: now.0, ..stored.record.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_that_is_still_open_is_awaited_but_not_for_ever() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("images.redb");
+        let mut earlier = Some(Database::create(&path).unwrap());
+        assert!(matches!(open_when_closed(&path, || {}), Err(DatabaseError::DatabaseAlreadyOpen)));
+        open_when_closed(&path, || drop(earlier.take())).unwrap();
+    }
 }
