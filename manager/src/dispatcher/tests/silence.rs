@@ -148,6 +148,19 @@ async fn restored_managers_wait_a_minute_for_a_silent_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_leader_waits_a_minute_for_a_node_of_an_outdated_release() {
+    let (w, _) = cluster(2).await;
+    let description = NodeDescription { engine_version: "0.5.0".into(), ..described(2) };
+    w.store.put_node(Node { description, ..node(2) });
+    w.next_term().await;
+    let agent = w.keyed_agent(1).await;
+    beat(&agent, 55).await;
+    assert_eq!(w.state(2), NodeState::Ready);
+    beat(&agent, 10).await;
+    assert_eq!(w.state(2), NodeState::Down);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_task_on_a_lost_node_keeps_its_traffic_while_its_host_answers_or_no_other_serves() {
     let (w, net) = cluster(2).await;
     net.reaches.lock().insert(2, Reach::Host);
