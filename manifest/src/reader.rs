@@ -277,6 +277,9 @@ impl Opened<'_> {
     /// # Errors
     /// The problems of all files.
     pub fn read(mut self, earlier: &[Object]) -> Result<Stack, Problems> {
+        if self.project.is_incomplete {
+            return Err(self.problems.into_error());
+        }
         let files: Vec<String> = self.origins.values().cloned().collect();
         let folders = self.options.folders.iter().map(|folder| format!("{}/", folder.display()));
         let scope: Vec<String> = files.into_iter().chain(folders).collect();

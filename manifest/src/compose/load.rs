@@ -25,10 +25,23 @@ const MAX_VALUES: usize = 1_000_000;
 const MAX_EXTENDS: usize = 50;
 
 pub fn load(documents: Vec<Document>, options: &Options, disk: &dyn Disk, problems: &mut Problems) -> Project {
-    let mut variables = match documents.is_empty() {
-        true => options.environment.clone(),
-        false => Loader::new(options, disk, problems).project_variables(),
-    };
+    let mut loader = Loader::new(options, disk, problems);
+    let variables = if documents.is_empty() { options.environment.clone() } else { loader.project_variables() };
+    if loader.is_incomplete {
+        // Only the name is of use. Further problems may just follow from the missing variables.
+        let project = load_with(documents, variables, options, disk, &mut Problems::new());
+        return Project { is_incomplete: true, ..project };
+    }
+    load_with(documents, variables, options, disk, problems)
+}
+
+fn load_with(
+    documents: Vec<Document>,
+    mut variables: Variables,
+    options: &Options,
+    disk: &dyn Disk,
+    problems: &mut Problems,
+) -> Project {
     // The name has selected the stored variables, so they cannot change it. Nor can those of an environment.
     let of_production = || {
         let env_files = if options.own_environment.is_some() { None } else { options.env_files.clone() };
@@ -129,11 +142,22 @@ struct Loader<'a> {
     cache: BTreeMap<PathBuf, Option<Rc<Node>>>,
     /// The chain of files that are currently included, outermost first.
     including: Vec<PathBuf>,
+    /// See [`Project::is_incomplete`].
+    is_incomplete: bool,
 }
 
 impl<'a> Loader<'a> {
     fn new(options: &'a Options, disk: &'a dyn Disk, problems: &'a mut Problems) -> Self {
-        Self { options, disk, problems, files: 0, weight: 0, cache: BTreeMap::new(), including: Vec::new() }
+        Self {
+            options,
+            disk,
+            problems,
+            files: 0,
+            weight: 0,
+            cache: BTreeMap::new(),
+            including: Vec::new(),
+            is_incomplete: false,
+        }
     }
 
     fn project(mut self, name: String, documents: &[Document], mut variables: Variables) -> Project {
@@ -148,7 +172,8 @@ impl<'a> Loader<'a> {
         let tree = tree.map(|tree| addresses::complete(&tree, &name, options, self.problems));
         let mut inactive = Vec::new();
         let tree = tree.map(|tree| in_profiles(&tree, &profiles(options, &variables), &mut inactive, self.problems));
-        Project { production: name.clone(), name, tree, inactive, variables, ..Project::default() }
+        let is_incomplete = self.is_incomplete;
+        Project { production: name.clone(), name, tree, inactive, variables, is_incomplete, ..Project::default() }
     }
 
     /// The caller's override the stored ones, and those the files'. A warning names each that is overridden.
@@ -191,6 +216,7 @@ impl<'a> Loader<'a> {
                 // Like Compose, ignores a directory with this name.
                 Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::IsADirectory => {}
                 Err(error) => {
+                    self.is_incomplete = true;
                     let file = self.problems.file(&path.display().to_string(), "");
                     self.problems.add(
                         SourceLocation { file, ..SourceLocation::default() },
@@ -362,6 +388,7 @@ impl<'a> Loader<'a> {
                 documents.into_iter().next()
             }
             Err(error) => {
+                self.is_incomplete = true;
                 self.problems.add(location, format!("{} cannot be read: {error}", path.display()));
                 None
             }
@@ -427,6 +454,7 @@ impl<'a> Loader<'a> {
             return own;
         }
         if seen.contains(&step) {
+            self.is_incomplete = true;
             self.problems
                 .add(extends.location, format!("the service {name} extends itself: remove one of the extends"));
             return own;
@@ -440,6 +468,7 @@ impl<'a> Loader<'a> {
             }
         };
         let Some(found) = tree.get("services").and_then(|s| s.get(&name)).cloned() else {
+            self.is_incomplete = true;
             self.problems.add(extends.location, format!("there is no service {name} to extend in that file"));
             return own;
         };

@@ -191,6 +191,23 @@ fn a_file_with_variables_must_be_utf8() {
 }
 
 #[test]
+fn what_cannot_be_loaded_is_one_problem() {
+    for (latin, main, because) in [
+        (".env", "services: {b: {image: x, env_file: .env}}\n", "not text in UTF-8"),
+        (".env", "services: {b: {image: '${IMAGE:?}'}}\n", "not text in UTF-8"),
+        ("base.yml", "services: {b: {extends: {file: base.yml, service: a}}}\n", "not text in UTF-8"),
+        ("base.yml", "include: [base.yml]\nservices: {b: {image: x, depends_on: [a]}}\n", "not text in UTF-8"),
+        ("unused", "services: {b: {extends: a}}\n", "there is no service a to extend"),
+    ] {
+        let mut disk = FakeDisk::default();
+        disk.0.insert(PathBuf::from("/project").join(latin), b"# Caf\xe9\n".to_vec());
+        let problems = fake::read(&[("c.yml", main)], &fake::options(), &disk).unwrap_err();
+        assert_eq!(problems.count(), 1, "{problems}");
+        assert!(problems.to_string().contains(because), "{problems}");
+    }
+}
+
+#[test]
 fn neither_a_trailing_slash_nor_the_case_of_a_protocol_makes_another_entry() {
     let base = "services: {web: {image: a, volumes: ['/a:/data/'], ports: ['53:53/udp']}}";
     let over = "services: {web: {volumes: ['/b:/data'], ports: [{target: 53, published: 53, protocol: UDP}]}}";

@@ -46,6 +46,9 @@ pub struct Project {
     defaults: Option<Box<Project>>,
     /// Where the files give the name.
     pub name_location: Option<SourceLocation>,
+    /// A file or an extended service is missing, which is among the problems. Interpreting the rest would add false
+    /// ones, such as a service without an image.
+    pub is_incomplete: bool,
     tree: Option<Rc<Node>>,
     /// The keys of the services whose profiles are not active.
     inactive: Vec<String>,
