@@ -10,7 +10,7 @@ use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::standby::{Lag, Standby};
 use skep_proto::units::format_duration;
 
-use super::{about_volume, volumes};
+use super::{about_volume, volume_topic, volumes};
 use crate::overview::{NodeOverview, Overview};
 
 /// The volumes of a protected stack share their standbys, so a problem that several have is one finding.
@@ -19,9 +19,11 @@ pub fn find_all(overview: &Overview) -> Vec<Finding> {
     let mut shared = BTreeMap::new();
     for record in &overview.volumes {
         for finding in find(overview, record) {
+            // The topic without the volume's name keeps the damaged copies of two nodes apart.
+            let topic = finding.topic.strip_prefix(&volume_topic(record.name(), "")).map(str::to_owned);
             let key = record
                 .gathered_with()
-                .map(|stack| (stack, record.owner, finding.code.as_str().to_owned(), finding.outcome));
+                .map(|stack| (stack, record.owner, finding.code.as_str().to_owned(), finding.outcome, topic));
             let position = key.map_or(found.len(), |key| *shared.entry(key).or_insert(found.len()));
             match found.get_mut(position) {
                 Some(first) => first.affected.push(finding.object),
@@ -465,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn each_damaged_standby_is_a_finding() {
+    fn each_damaged_standby_of_a_stack_is_one_finding() {
         let mut world = Sample::new(&["m1", "w1", "w2"]);
         let mut record = volume("data", &world.nodes[0], &[("skep.standby", "2"), ("skep.backup", "@daily")]);
         for name in ["w1", "w2"] {
@@ -475,8 +477,11 @@ mod tests {
             world.node(name).description.transfers = vec![report];
             record.standbys.push(Standby::new(world.node(name).id, 7));
         }
+        record.inherited =
+            Some(Inherited { stack: "shop".into(), labels: Default::default(), is_gathered: true, has_spare: false });
+        let other = ClusterVolume { path: ClusterVolume::path("files", record.owner), ..record.clone() };
         let mut overview = world.overview();
-        overview.volumes.push(record.into());
+        overview.volumes.extend([record.into(), other.into()]);
         let found = find_all(&overview);
         let problems: Vec<&str> = found.iter().map(|finding| finding.problem.as_str()).collect();
         let expected = [
