@@ -370,8 +370,8 @@ fn link(made: &SandboxLink, view: &NetworkView) -> Link {
         LinkKind::Task => LinkTo::Node,
     };
     let is_hidden = made.has_twin();
-    let address6 = made.address6.filter(|_| !is_hidden);
-    let gateway6 = made.gateway6.filter(|_| !is_hidden);
+    let address6 = if is_hidden { None } else { made.address6 };
+    let gateway6 = if is_hidden { None } else { made.gateway6 };
     let gateways = made.gateway.map(IpAddr::V4).into_iter().chain(gateway6.map(IpAddr::V6));
     Link {
         to,

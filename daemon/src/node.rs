@@ -309,7 +309,7 @@ pub fn machine() -> Machine {
 
 /// Warnings about protections that this node lacks.
 fn warnings() -> Vec<String> {
-    let unconfined = apparmor::is_enabled().then(|| apparmor::load().err()).flatten();
+    let unconfined = if apparmor::is_enabled() { apparmor::load().err() } else { None };
     let text = |error| {
         format!(
             "WARNING: containers cannot start without their AppArmor profile: {error}; install apparmor_parser (package apparmor)"

@@ -69,8 +69,11 @@ pub struct WireGuardLink(pub Arc<ClusterNetwork>);
 impl Tunnel for WireGuardLink {
     async fn dial(&self, index: u16) -> io::Result<Box<dyn Stream>> {
         let layer = self.0.layer();
-        let node = node_addresses(layer.infra(), index).filter(|_| layer.tunnel_address().is_some());
-        TcpDialer.dial((node.ok_or(io::ErrorKind::NetworkDown)?.wireguard, PEERS_PORT).into()).await
+        let node = node_addresses(layer.infra(), index).ok_or(io::ErrorKind::NetworkDown)?;
+        if layer.tunnel_address().is_none() {
+            return Err(io::ErrorKind::NetworkDown.into());
+        }
+        TcpDialer.dial((node.wireguard, PEERS_PORT).into()).await
     }
 }
 

@@ -243,7 +243,7 @@ impl Build<'_> {
                     let wanted = self.platform(platform)?;
                     let exact =
                         all.iter().find(|built| built.platform.parse::<Platform>().is_ok_and(|has| has == wanted));
-                    let built = exact.or(all.first().filter(|_| all.len() == 1));
+                    let built = if all.len() == 1 { all.first() } else { exact };
                     let missing =
                         || invalid(format!("the target that is the context {name} is not built for {wanted}"));
                     Files::Layers(super::result::state_of(built.ok_or_else(missing)?)?)

@@ -179,11 +179,14 @@ impl Build<'_> {
 pub fn image(built: &[Built], is_max: bool) -> Result<Built, BuildError> {
     let states = built.iter().map(result::state_of).collect::<Result<Vec<_>, _>>()?;
     let first = states.first().ok_or_else(|| super::errors::invalid("no result to export"))?;
-    let others = states.iter().flat_map(|state| &state.stages).filter(|_| is_max);
+    let mut stages: Vec<_> = states.iter().collect();
+    if is_max {
+        stages.extend(states.iter().flat_map(|state| &state.stages));
+    }
     let mut draft = Draft::scratch(first.draft.platform.clone());
     let mut known = BTreeSet::new();
     let mut keys = Vec::new();
-    for stage in states.iter().chain(others) {
+    for stage in stages {
         for (layer, found_by) in stage.draft.layers.iter().zip(&stage.keys) {
             if !found_by.keys.is_empty() && known.insert(found_by.keys.clone()) {
                 draft.layers.push(layer.clone());

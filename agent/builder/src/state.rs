@@ -115,7 +115,7 @@ impl State {
 
     /// Adds an entry to the history, with the draft's time. A layer is that on top.
     pub fn record(&mut self, text: &str, has_layer: bool) {
-        let layer = self.draft.layers.last().filter(|_| has_layer).map(|layer| layer.diff_id);
+        let layer = if has_layer { self.draft.layers.last().map(|layer| layer.diff_id) } else { None };
         self.lineage = Fingerprint::of("history", &(&self.lineage, text, layer, self.draft.created.0)).finish();
         self.size += text.len() + ENTRY_SIZE;
         self.draft.record(text, has_layer);

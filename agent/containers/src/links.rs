@@ -82,7 +82,10 @@ impl NodeEngine {
             return Err(EngineError::NoSuchContainer(format!("{}/{alias}", container.config.name)));
         }
         self.runner.containers.set_links(id, left).map_err(errors::container)?;
-        for link in gone.iter().filter(|_| is_live(container.state.status)) {
+        if !is_live(container.state.status) {
+            return Ok(());
+        }
+        for link in &gone {
             if let Ok(target) = self.runner.containers.inspect(link.container) {
                 rewrite(&container, (alias, &target.process.hostname), &[]).await;
             }

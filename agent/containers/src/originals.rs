@@ -22,7 +22,7 @@ impl NodeEngine {
         for SentFiles { parts, original, .. } in all {
             for part in &parts {
                 let Ok(sent) = self.runner.images.sent_listing(&part.image).await else { continue };
-                let root = PathBuf::from_iter(Path::new(&original).join(&part.at).components());
+                let root: PathBuf = Path::new(&original).join(&part.at).components().collect();
                 let nested = parts.iter().map(|other| Path::new(&original).join(&other.at)).collect();
                 let original = Original { root, path: part.path.clone(), nested };
                 if let Ok(Ok(Some(file))) = skep_io::task::spawn_blocking(move || original.edited(&sent)).await {

@@ -24,7 +24,9 @@ impl NodeEngine {
         let users = self.runner.users_of_volume(name);
         let known = self.runner.volumes.get(name).ok();
         self.runner.volumes.remove(name, force, &users).await.map_err(errors::volume)?;
-        known.iter().for_each(|volume| self.publish_volume("destroy", &volume.name, &volume.driver));
+        if let Some(volume) = known {
+            self.publish_volume("destroy", &volume.name, &volume.driver);
+        }
         Ok(())
     }
 }

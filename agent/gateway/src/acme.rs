@@ -81,12 +81,12 @@ impl Authority for Acme {
         let new = || if profile.is_empty() { NewOrder::new(&names) } else { NewOrder::new(&names).profile(profile) };
         // A renewal that names its predecessor is exempt from limits. That is refused for another account's certificate,
         // and for one that is replaced already (RFC 9773 section 5).
-        let replaced = match identifier(&record.pem.0).filter(|_| record.ask_at.is_some()) {
-            Some(before) => match own.new_order(&new().replaces(before)).await {
+        let replaced = match identifier(&record.pem.0) {
+            Some(before) if record.ask_at.is_some() => match own.new_order(&new().replaces(before)).await {
                 Err(error) if http.is_temporary(&error) => return Err(http.explain(error)),
                 outcome => outcome.ok(),
             },
-            None => None,
+            _ => None,
         };
         let mut order = match replaced {
             Some(order) => order,

@@ -130,7 +130,8 @@ fn asked(hub: &Path, what: &str, node: IpAddr, client: &str, requests: u32) {
     let right = tcp.iter().filter(|(_, seen)| *seen == wanted).count();
     let mut times: Vec<f64> = tcp.iter().map(|(taken, _)| micros(*taken)).collect();
     let to = SocketAddr::new(node, DATAGRAMS).to_string();
-    let udp = (0..requests).filter(|_| ask_udp(hub, &to).is_ok_and(|seen| seen == wanted)).count();
+    let answers = (0..requests).map(|_| ask_udp(hub, &to));
+    let udp = answers.flatten().filter(|seen| *seen == wanted).count();
     println!(
         "{what}, {}: connect {:.0} us; the client's address seen by {right} of {requests} TCP, {udp} of {requests} UDP",
         if node.is_ipv4() { "IPv4" } else { "IPv6" },

@@ -258,8 +258,12 @@ impl Underlay {
 
     /// The address at which `self` reaches `peer`: over IPv4 if both have it, else over IPv6 if both have that.
     pub fn reaches(&self, peer: &Self) -> Option<IpAddr> {
-        let v4 = peer.v4.filter(|_| self.v4.is_some()).map(IpAddr::V4);
-        v4.or(peer.v6.filter(|_| self.v6.is_some()).map(IpAddr::V6))
+        if self.v4.is_some()
+            && let Some(v4) = peer.v4
+        {
+            return Some(IpAddr::V4(v4));
+        }
+        if self.v6.is_some() { peer.v6.map(IpAddr::V6) } else { None }
     }
 }
 

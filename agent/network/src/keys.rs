@@ -49,7 +49,8 @@ impl Keys {
             }
         };
         let mut others = present.into_iter().filter(|key| *key != current);
-        let next = others.next().filter(|_| named == Some(current));
+        let first_other = others.next();
+        let next = if named == Some(current) { first_other } else { None };
         for left in others {
             remove(dir, left)?;
         }

@@ -345,7 +345,10 @@ impl Session {
     /// Applies assignments, unless the node is leaving the cluster.
     async fn assign(&self, sets: Vec<Assignments>, pending: &mut PendingSets) -> Result<(), ApplyError> {
         pending.count += sets.len() as u64;
-        let Some(last) = sets.last().filter(|_| !*self.deps.leaving.borrow()) else { return Ok(()) };
+        let Some(last) = sets.last() else { return Ok(()) };
+        if *self.deps.leaving.borrow() {
+            return Ok(());
+        }
         debug!(index = last.index, messages = sets.len(), "assignments");
         let revision = self.deps.desired.apply_all(sets).await?;
         pending.waiting.push_back((revision, pending.count));

@@ -287,7 +287,10 @@ impl Desired {
     /// The endpoints that the next session need not send again.
     pub fn positions(&self) -> Vec<Position> {
         let assigned = self.assigned();
-        let positions = assigned.positions.iter().filter(|_| !assigned.incomplete).take(MAX_POSITIONS);
+        if assigned.incomplete {
+            return Vec::new();
+        }
+        let positions = assigned.positions.iter().take(MAX_POSITIONS);
         positions.map(|(&service, &digest)| Position { service, digest }).collect()
     }
 

@@ -51,7 +51,8 @@ fn translate(text: &str, flags: &Settings) -> Result<DaemonJson, Vec<String>> {
                 if let Some(flag) = given.get(name).filter(|flag| is_given(flag) && **flag != value) {
                     conflicts.push(format!("{key}: (from flag: {}, from file: {})", shown(flag), shown(&value)));
                 }
-                match serde_json::from_value::<Settings>(Value::Object(Map::from_iter([(name.to_owned(), value)]))) {
+                let alone: Map<_, _> = [(name.to_owned(), value)].into_iter().collect();
+                match serde_json::from_value::<Settings>(Value::Object(alone)) {
                     Ok(one) => read.settings = std::mem::take(&mut read.settings).over(one),
                     Err(error) => problems.push(format!("{key}: {error}")),
                 }

@@ -87,9 +87,9 @@ impl ManagerRole {
 
     /// Why [`Self::manager`] is `None`.
     pub fn absence(&self) -> ControlError {
-        match self.failure.load_full().filter(|_| self.is_manager_by_certificate()) {
-            Some(reason) => ControlError::ManagerStopped(reason.to_string()),
-            None => ControlError::NotManager,
+        match self.failure.load_full() {
+            Some(reason) if self.is_manager_by_certificate() => ControlError::ManagerStopped(reason.to_string()),
+            _ => ControlError::NotManager,
         }
     }
 
@@ -288,7 +288,10 @@ impl ManagerRole {
     fn replace_invalid_certificate(&self, manager: &Manager) -> anyhow::Result<()> {
         let live = self.connector.live();
         let now = self.connector.live().now();
-        let Some(cluster) = manager.cluster().filter(|_| !live.current().validity.contains(now)) else { return Ok(()) };
+        let Some(cluster) = manager.cluster() else { return Ok(()) };
+        if live.current().validity.contains(now) {
+            return Ok(());
+        }
         let new = ca::manager_credentials(&cluster, Some(live.identity().node), now, &mut rand::rng())?;
         self.disk.save(&new)?;
         tracing::warn!("this manager's certificate was not valid at the present time, and is replaced");

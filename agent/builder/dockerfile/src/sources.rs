@@ -10,7 +10,7 @@ use crate::{Expander, Kind, Mount, MountType};
 pub fn paths_of(kind: &Kind, escape: char) -> Vec<String> {
     // The value of a variable is not known yet.
     let plain =
-        |word: &str| (!word.contains('$')).then(|| Expander::new(escape).word(word, &|_: &str| None).ok()).flatten();
+        |word: &str| if word.contains('$') { None } else { Expander::new(escape).word(word, &|_: &str| None).ok() };
     match kind {
         Kind::Copy(copy) if copy.from.is_empty() => {
             let is_heredoc = |word: &&String| copy.heredocs.iter().any(|heredoc| heredoc.word == **word);

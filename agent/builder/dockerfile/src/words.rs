@@ -47,9 +47,9 @@ pub fn with_heredocs_joined(words: Vec<String>) -> Vec<String> {
             |last: &&mut String| matches!(last.trim_start_matches(|c: char| c.is_ascii_digit()), "<<" | "<<-");
         let next =
             if word.rfind("((") == word.rfind("))") { is_arithmetic } else { word.rfind("((") > word.rfind("))") };
-        match joined.last_mut().filter(is_operator).filter(|_| !is_arithmetic) {
-            Some(last) => *last = format!("{last} {word}"),
-            None => joined.push(word),
+        match joined.last_mut().filter(is_operator) {
+            Some(last) if !is_arithmetic => *last = format!("{last} {word}"),
+            _ => joined.push(word),
         }
         is_arithmetic = next;
     }

@@ -205,7 +205,7 @@ impl Cache {
     /// When an instruction without a layer was first executed, and whether that was before. `again` makes it now. Blocks.
     pub fn mark(&self, key: &str, again: bool) -> (Timestamp, bool) {
         let keys = vec![key.to_owned()];
-        if let Some(found) = (!again).then(|| self.find(&keys, &self.0.images.new_hold())).flatten() {
+        if !again && let Some(found) = self.find(&keys, &self.0.images.new_hold()) {
             return (found.created, true);
         }
         let now = (self.0.clock)();
@@ -439,7 +439,9 @@ impl Drop for Folder {
                 entry.clone()
             });
             drop(state);
-            entry.iter().for_each(|entry| cache.save(entry));
+            if let Some(entry) = &entry {
+                cache.save(entry);
+            }
             cache.flush_folder(&id, &path);
         };
         // Measuring and flushing take a while. Without a runtime the daemon is ending.

@@ -115,7 +115,9 @@ impl<'f> Fetch<'f> {
         let mut git = Git::new(dir, tree.to_owned());
         git.run(&[&["init", "-q", "--bare", "--template="], options].concat()).await?;
         self.connect(address, &mut git).await?;
-        self.access.max_bytes.into_iter().for_each(|bytes| git.limit(bytes));
+        if let Some(bytes) = self.access.max_bytes {
+            git.limit(bytes);
+        }
         Ok(git)
     }
 
@@ -216,12 +218,12 @@ impl<'f> Fetch<'f> {
         match address.scheme {
             GitScheme::Https | GitScheme::Http => {
                 let first = format!("{}{FIRST}", address.to_string().trim_end_matches('/'));
-                let first = match self.access.certificates.as_ref().filter(|_| is_client_s) {
-                    Some(file) => {
+                let first = match &self.access.certificates {
+                    Some(file) if is_client_s => {
                         git.set("http.sslCAInfo", file.display().to_string());
                         first
                     }
-                    None => public_target(&first).await.map_err(refused)?,
+                    _ => public_target(&first).await.map_err(refused)?,
                 };
                 // Some servers send strangers to a page for logins.
                 let found = first.strip_suffix(FIRST).and_then(|url| GitAddress::parse(url).ok());
@@ -252,7 +254,8 @@ impl<'f> Fetch<'f> {
                 let name = if port == 22 { address.host.clone() } else { format!("[{}]:{port}", address.host) };
                 // The key of the host must be known to the node: there is nobody who could be asked. Keys of the node's own
                 // users are not for strangers.
-                let keys = match self.access.ssh_key.as_ref().filter(|_| is_client_s) {
+                let ssh_key = if is_client_s { self.access.ssh_key.as_ref() } else { None };
+                let keys = match ssh_key {
                     Some(SshKey { identity, known_hosts, trusts_first_key }) => format!(
                         "'-oIdentityFile=\"{}\"' '-oUserKnownHostsFile=\"{}\"' -oStrictHostKeyChecking={} -oCheckHostIP=no",
                         identity.display(),

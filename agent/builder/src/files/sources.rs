@@ -121,7 +121,10 @@ pub fn find(root: &Node, pattern: &str, wildcards: Wildcards, ignore: &Ignore) -
     if wildcards == Wildcards::None || !Glob::has_wildcard(&clean) {
         let place = resolve(root, clean.as_bytes())?;
         let is_excluded = ignore.excludes(&place.path) && !ignore.has_exceptions();
-        let node = place.node.filter(|_| !is_excluded).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        let node = match place.node {
+            Some(node) if !is_excluded => node,
+            _ => return Err(io::Error::from(io::ErrorKind::NotFound).into()),
+        };
         return Ok(vec![Source { node, path: place.path, kept: kept(clean.as_bytes()) }]);
     }
     let glob = Glob::new(&clean).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;

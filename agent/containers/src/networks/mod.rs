@@ -273,7 +273,9 @@ impl NodeEngine {
             return Err(errors::internal("recording the network", error));
         }
         let found = self.networks().into_iter().find(|n| n.id == id);
-        found.iter().for_each(|network| self.publish_network("create", network));
+        if let Some(network) = &found {
+            self.publish_network("create", network);
+        }
         found.ok_or(EngineError::NoSuchNetwork(id))
     }
 

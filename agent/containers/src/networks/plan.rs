@@ -145,7 +145,10 @@ fn add_settings(
 
 /// Requested addresses must be in a subnet of the network.
 fn check_addresses(addresses: &[IpAddr], network: &LocalNetwork) -> Result<(), EngineError> {
-    for address in addresses.iter().filter(|_| !network.subnets.is_empty()) {
+    if network.subnets.is_empty() {
+        return Ok(());
+    }
+    for address in addresses {
         let known = addressing::subnet_of(*address, &network.subnets);
         known.map_err(|text| EngineError::Invalid(format!("invalid endpoint settings:\n{text}")))?;
     }
@@ -189,7 +192,7 @@ pub fn show(mut container: Container, sandboxes: &[Sandbox], networks: &[LocalNe
     let declared = container.config.exposed.iter().chain(of_file).copied();
     container.exposed.extend(published.chain(declared).filter(|port| known.insert(*port)));
     let owner = Owner::of(&container.config);
-    let sandbox = sandboxes.iter().find(|s| s.owner == owner).filter(|_| is_live(container.state.status));
+    let sandbox = if is_live(container.state.status) { sandboxes.iter().find(|s| s.owner == owner) } else { None };
     container.ports = sandbox.map(open_ports).unwrap_or_default();
     container.netns = sandbox.map(|sandbox| sandbox.netns.clone());
     container.networks = match sandbox {

@@ -180,7 +180,9 @@ impl Containers {
         let old = entry.record().config.name;
         entry.update(|record| {
             name.clone_into(&mut record.config.name);
-            record.config.identity.iter_mut().for_each(|identity| name.clone_into(&mut identity.name));
+            if let Some(identity) = &mut record.config.identity {
+                name.clone_into(&mut identity.name);
+            }
         });
         drop(index);
         self.publish(id, EventKind::Rename { old });

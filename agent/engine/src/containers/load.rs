@@ -47,7 +47,10 @@ impl Series {
 
     /// The last measurement, if the next one may repeat it for a container that has not run since.
     fn repeatable(&self) -> Option<Used> {
-        self.last.map(|(_, used)| used).filter(|_| !self.measurements.is_multiple_of(SLEEPING_EVERY))
+        if self.measurements.is_multiple_of(SLEEPING_EVERY) {
+            return None;
+        }
+        self.last.map(|(_, used)| used)
     }
 
     fn shown(&self, whole: bool) -> Vec<LoadPoint> {

@@ -279,7 +279,7 @@ impl Containers {
         self.clean_up(&entry, &mut run_state, false);
         let record = entry.record();
         let ran = state.started_at.map_or(Duration::ZERO, |s| at.since(s));
-        let next = restart::decide(&record, code, ran, run_state.failures).filter(|_| restarts);
+        let next = if restarts { restart::decide(&record, code, ran, run_state.failures) } else { None };
         run_state.failures = next.as_ref().map_or(0, |n| n.failures);
         entry.ended(code, oom, error, at, next.is_some());
         self.publish(entry.id, EventKind::Die { exit_code: code });

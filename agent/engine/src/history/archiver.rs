@@ -78,7 +78,9 @@ impl Archiver {
         self.drained.retain(|id, _| live.contains(id));
         let mut catalog = self.history.catalog.lock();
         released.iter().for_each(|container| self.logs.release(*container));
-        catalog.iter_mut().for_each(|catalog| catalog.archived.retain(|id, _| live.contains(id)));
+        if let Some(catalog) = catalog.as_mut() {
+            catalog.archived.retain(|id, _| live.contains(id));
+        }
         drop(catalog);
         if self.swept_at.is_none_or(|at| now.since(at) >= SWEEP) {
             self.swept_at = Some(now);

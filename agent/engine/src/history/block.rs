@@ -52,7 +52,10 @@ pub struct Decoder {
 }
 
 pub fn encode(container: ContainerId, origin: &Origin, lines: &Lines, cursor: Cursor) -> io::Result<Vec<u8>> {
-    let number = |n: usize| u32::try_from(n).ok().filter(|_| n <= MAX_PART).ok_or_else(|| invalid("is too large"));
+    let number = |n: usize| match u32::try_from(n) {
+        Ok(number) if n <= MAX_PART => Ok(number),
+        _ => Err(invalid("is too large")),
+    };
     let mut times = Vec::new();
     let mut lengths = Vec::new();
     let mut before = (0, 0);

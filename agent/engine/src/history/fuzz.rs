@@ -25,7 +25,8 @@ pub fn check(input: &[u8]) {
     let Some(mut block) = input.get(..size).map(<[u8]>::to_vec) else { return };
     // Otherwise the checksum would keep all damage from the rest.
     block::seal(&mut block);
-    let (Some(header), mut decoder) = (Header::parse(&block), Decoder::default()) else { return };
+    let Some(header) = Header::parse(&block) else { return };
+    let mut decoder = Decoder::default();
     drop(header.origin(&block));
     if decoder.read_text(&header, &block).and_then(|()| decoder.read_index(&header, &block)).is_ok() {
         let selected = decoder.lines.select(&query, Pattern::new("a|^$").ok().as_ref());

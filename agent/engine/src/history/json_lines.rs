@@ -28,7 +28,9 @@ pub fn read<T: DeserializeOwned>(path: &Path, mut take: impl FnMut(T)) -> io::Re
         file => file?,
     };
     for line in BufReader::new(file).split(b'\n') {
-        serde_json::from_slice(&line?).into_iter().for_each(&mut take);
+        if let Ok(value) = serde_json::from_slice(&line?) {
+            take(value);
+        }
     }
     Ok(())
 }

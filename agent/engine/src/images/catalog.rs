@@ -155,9 +155,9 @@ impl State {
 
     /// Names an image. `at` is the time in milliseconds if the tag is set here, `None` if it came from another node.
     pub fn set_name(&mut self, name: Reference, id: Digest, at: Option<u64>) {
-        match at.filter(|_| name.tag().is_some()) {
-            Some(at) => self.tagged.insert(name.clone(), at),
-            None => self.tagged.remove(&name),
+        match at {
+            Some(at) if name.tag().is_some() => self.tagged.insert(name.clone(), at),
+            _ => self.tagged.remove(&name),
         };
         self.names.insert(name, id);
     }

@@ -75,7 +75,9 @@ impl Images {
         if name.as_ref().is_some_and(|name| name.digest().is_some()) {
             return Err(ImageError::Invalid("cannot import digest reference".into()));
         }
-        name.iter().try_for_each(super::refuse_ambiguous)?;
+        if let Some(name) = &name {
+            super::refuse_ambiguous(name)?;
+        }
         let base: Digest = commit.base.parse().map_err(|_| ImageError::NotFound(commit.base.clone()))?;
         let lease = Arc::new(self.0.pins.lease());
         // Also an image that was removed by force: the container still has it.

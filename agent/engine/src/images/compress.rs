@@ -101,7 +101,9 @@ impl Images {
         blocking(move || {
             let _slot = slot;
             let content = &images.0.content;
-            if let Some(known) = level.is_none().then(|| images.known_blob(&diff_id, method, &lease)).flatten() {
+            if level.is_none()
+                && let Some(known) = images.known_blob(&diff_id, method, &lease)
+            {
                 return Ok(known);
             }
             let fail = |e| ImageError::io("compress", &content.path(&from), e);

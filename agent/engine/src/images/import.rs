@@ -38,7 +38,9 @@ impl Images {
     /// [`ImageError::Invalid`] for a change that cannot be applied, [`ImageError::Archive`].
     pub async fn import(&self, upload: Upload, import: Import) -> Result<String, ImageError> {
         let name = import.reference.as_deref().map(str::parse::<Reference>).transpose()?;
-        name.iter().try_for_each(super::refuse_ambiguous)?;
+        if let Some(name) = &name {
+            super::refuse_ambiguous(name)?;
+        }
         if name.as_ref().is_some_and(|name| name.digest().is_some()) {
             return Err(ImageError::Invalid("cannot import digest reference".into()));
         }

@@ -200,7 +200,10 @@ pub fn can_be_set(
     may_raise: bool,
     own: impl Fn(u32) -> Option<u64>,
 ) -> Result<(), SpecError> {
-    for (number, (_, hard)) in limits.iter().filter(|_| !may_raise) {
+    if may_raise {
+        return Ok(());
+    }
+    for (number, (_, hard)) in limits {
         if let Some(allowed) = own(*number).filter(|own| own < hard) {
             return Err(SpecError::UlimitTooHigh { name: RLIMITS[*number as usize], wanted: *hard, allowed });
         }

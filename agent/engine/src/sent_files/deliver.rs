@@ -181,7 +181,8 @@ impl Writer<'_> {
         }
         let new = Node::open(&self.stage, staged.as_bytes())?;
         let mut entry = entry.clone();
-        let old = find(&parent, name)?.filter(|_| *found != Found::Nothing);
+        let present = find(&parent, name)?;
+        let old = if *found == Found::Nothing { None } else { present };
         let old_file = old.as_ref().filter(|old| old.kind() == FileType::RegularFile && old.kind() == new.kind());
         if let Some(old) = old_file {
             // As when a file is edited: what an entrypoint has set stays.

@@ -99,7 +99,7 @@ fn unescape(point: &str) -> std::ffi::OsString {
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;
     while at < bytes.len() {
-        let octal = point.get(at + 1..at + 4).filter(|_| bytes[at] == b'\\');
+        let octal = if bytes[at] == b'\\' { point.get(at + 1..at + 4) } else { None };
         match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
             Some(byte) => {
                 out.push(byte);

@@ -97,7 +97,8 @@ impl Inner {
     /// Without a driver and options, a name stands for the volume that a plugin has under it, as with Docker.
     pub(super) fn create_named(&self, new: NewVolume) -> Result<Volume, VolumeError> {
         let is_open = new.options.is_empty() && !self.volumes().contains_key(&new.name);
-        match is_open.then(|| self.offered(&new.name)).flatten() {
+        let offered = if is_open { self.offered(&new.name) } else { None };
+        match offered {
             Some(offered) => self.remember(NewVolume { driver: offered.driver, ..new }),
             None => self.create(new),
         }

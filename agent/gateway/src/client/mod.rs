@@ -156,7 +156,8 @@ impl Client {
 
     /// Connects to the processes that an earlier daemon has left, and takes their listeners.
     async fn adopt(&mut self) -> io::Result<Vec<Process>> {
-        let (Ok(dir), mut processes) = (File::open(&self.dir), Vec::new()) else { return Ok(Vec::new()) };
+        let Ok(dir) = File::open(&self.dir) else { return Ok(Vec::new()) };
+        let mut processes = Vec::new();
         let names = fs::read_dir(&self.dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         for name in names.filter(|name| name.ends_with(SUFFIX)).into_iter().collect::<Vec<_>>() {
             let connected = async {

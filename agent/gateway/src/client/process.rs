@@ -92,7 +92,11 @@ fn difference(
 ) -> GatewayRequest {
     let mut request = GatewayRequest { complete: before.is_none(), ..GatewayRequest::default() };
     let (old, old_view) = before.unwrap_or_default();
-    request.changes.extend(orders.settings.clone().filter(|_| old.settings != orders.settings).map(GatewayChange::Set));
+    if old.settings != orders.settings
+        && let Some(settings) = &orders.settings
+    {
+        request.changes.push(GatewayChange::Set(settings.clone()));
+    }
     request.changes.extend(old.certificates.diff(&orders.certificates).map(|item| match item {
         DiffItem::Add(_, new) | DiffItem::Update { new: (_, new), .. } => GatewayChange::PutCertificate(new.clone()),
         DiffItem::Remove(host, _) => GatewayChange::RemoveCertificate(host.clone()),

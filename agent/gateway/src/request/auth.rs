@@ -32,7 +32,7 @@ pub struct Passwords {
 
 impl Passwords {
     pub fn new(htpasswd: &str) -> Self {
-        let users = Users::read(htpasswd).ok().filter(|_| !htpasswd.is_empty());
+        let users = if htpasswd.is_empty() { None } else { Users::read(htpasswd).ok() };
         Self { users, accepted: Mutex::default(), pending: Mutex::default() }
     }
 
@@ -78,8 +78,11 @@ async fn verify(users: &Users, credentials: &str) -> Result<bool, LocalResponse>
 
 fn decode(header: &HeaderValue) -> Option<String> {
     let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
     let bytes = STANDARD.decode(encoded.trim()).ok().filter(|bytes| bytes.len() <= MAX_CREDENTIALS)?;
-    String::from_utf8(bytes).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
+    String::from_utf8(bytes).ok()
 }
 
 fn matches(hash: &PasswordHash, password: &[u8]) -> bool {

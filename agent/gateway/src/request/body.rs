@@ -166,7 +166,9 @@ impl Body for Answer {
             match &polled {
                 Poll::Ready(Some(Ok(frame))) => {
                     exchange.client.activity.progress.fetch_add(1, Relaxed);
-                    frame.trailers_ref().into_iter().for_each(|trailers| exchange.read_grpc_status(trailers));
+                    if let Some(trailers) = frame.trailers_ref() {
+                        exchange.read_grpc_status(trailers);
+                    }
                     exchange.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
                 }
                 Poll::Ready(Some(Err(_))) => exchange.has_failed = true,

@@ -116,7 +116,10 @@ impl Exchange {
     }
 
     fn tally(&mut self, has_failed: bool) {
-        let Some(target) = self.target.as_ref().filter(|_| !self.is_tallied) else { return };
+        if self.is_tallied {
+            return;
+        }
+        let Some(target) = &self.target else { return };
         self.is_tallied = true;
         let mut values = target.counters.values();
         let tally = Tally { requests: 1, failures: has_failed.into() };

@@ -120,15 +120,15 @@ pub fn to_task(
 ) {
     let headers = &mut head.headers;
     let host = headers.get(HOST).cloned().expect("the rule was found by it");
-    let forwarded_host = client.is_trusted.then(|| headers.get(&FORWARDED_HOST).cloned()).flatten();
+    let forwarded_host = if client.is_trusted { headers.get(&FORWARDED_HOST).cloned() } else { None };
     // CGI and its descendants read `_` in a name as `-`, and `Proxy` as HTTP_PROXY.
     let is_ours = |name: &str| matches!(name, "forwarded" | "x-real-ip" | "proxy") || name.starts_with("x-forwarded-");
-    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-").filter(|_| client.is_trusted) {
+    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-") {
         None | Some("for" | "proto" | "host") => false,
-        Some("prefix") => !route.strips_path,
-        Some(_) => true,
+        Some("prefix") => client.is_trusted && !route.strips_path,
+        Some(_) => client.is_trusted,
     };
-    let upgrade = headers.get(UPGRADE).filter(|_| upgrades).cloned();
+    let upgrade = if upgrades { headers.get(UPGRADE).cloned() } else { None };
     remove_hop_by_hop(headers, |name| {
         (is_ours(name) && !is_of_proxy(name)) || (name.contains('_') && is_ours(&name.replace('_', "-")))
     });

@@ -66,8 +66,11 @@ impl LocalResponse {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, fixed("text/plain; charset=utf-8"));
         headers.insert(SERVER, super::headers::OWN_NAME.clone());
-        let cause = HeaderValue::try_from(format!("skep; error={error}")).ok().filter(|_| !error.is_empty());
-        headers.extend(cause.map(|cause| (HeaderName::from_static("proxy-status"), cause)));
+        if !error.is_empty()
+            && let Ok(cause) = HeaderValue::try_from(format!("skep; error={error}"))
+        {
+            headers.insert(HeaderName::from_static("proxy-status"), cause);
+        }
         headers.extend(match self {
             Self::Limited(wait) => Some((RETRY_AFTER, (wait.as_secs() + u64::from(wait.subsec_nanos() > 0)).into())),
             Self::Redirect(_, url) => HeaderValue::try_from(url).ok().map(|url| (LOCATION, url)),

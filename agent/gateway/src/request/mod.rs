@@ -110,8 +110,10 @@ async fn pass_on(
     }
 
     let (target, mark) = headers::sticky(rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
-    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| target.route.protocol != TaskProtocol::H2c);
-    let upgrade = upgrade.filter(|_| headers::may_upgrade(&head.headers));
+    let mut upgrade = head.extensions.remove::<OnUpgrade>();
+    if upgrade.is_some() && (target.route.protocol == TaskProtocol::H2c || !headers::may_upgrade(&head.headers)) {
+        upgrade = None;
+    }
     let own = first.route.filters.as_ref().map_or(&[][..], |own| &own.request_headers);
     let expanded = filters::expand(own, selection, &head);
     headers::to_task(&mut head, client, origin, &first.route, target.route.protocol, upgrade.is_some());
@@ -145,13 +147,13 @@ async fn pass_on(
     if is_stream {
         lease.release_task();
     }
-    match upgrade.filter(|_| is_upgrade) {
-        Some(outer) => {
+    match upgrade {
+        Some(outer) if is_upgrade => {
             client.activity.has_uploaded.store(false, Relaxed);
             client.gateway.open.spawn(tunnel(outer, hyper::upgrade::on(&mut response), exchange));
             response.map(|_| Answer::empty())
         }
-        None => response.map(|body| Answer::relayed(body, lease, exchange)),
+        _ => response.map(|body| Answer::relayed(body, lease, exchange)),
     }
 }
 

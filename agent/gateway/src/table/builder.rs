@@ -180,7 +180,8 @@ impl Builder {
         for (mut route, is_reserved) in routes.chain(reserved) {
             let mut backend = &service.backend;
             if let Some(port) = ports.get(&route.address()) {
-                (route.port, backend) = (*port, &*service.listed.entry(route.address()).or_default());
+                backend = &*service.listed.entry(route.address()).or_default();
+                route.port = *port;
             }
             let address = route.address();
             let host = route.host.clone();
@@ -278,8 +279,8 @@ impl Builder {
             self.targets.remove(name);
             return None;
         };
-        let managed =
-            self.certificates.get(name).filter(|_| targets.values().any(|target| target.route.tls != Tls::None));
+        let has_tls = targets.values().any(|target| target.route.tls != Tls::None);
+        let managed = if has_tls { self.certificates.get(name) } else { None };
         let is_ordered = targets.values().any(|target| target.route.tls == Tls::Acme);
         let own = targets.values().filter_map(|target| Some((&target.route.tls, target.certificate.as_ref()?)));
         let mut host = Host {
@@ -288,7 +289,7 @@ impl Builder {
                 .map(|(_, own)| Arc::clone(own))
                 .or_else(|| managed?.certificate.clone())
                 // That of a secret serves until the first one has been ordered.
-                .or_else(|| before.filter(|_| is_ordered)?.certificate.clone()),
+                .or_else(|| if is_ordered { before?.certificate.clone() } else { None }),
             challenge: managed.and_then(|managed| managed.challenge.clone()),
             thumbprint: managed.map(|managed| managed.thumbprint.clone()).unwrap_or_default(),
             ..Host::default()

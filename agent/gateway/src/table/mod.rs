@@ -98,7 +98,8 @@ impl Table {
     }
 
     pub fn certificate(&self, name: Option<&str>) -> Option<&Arc<CertifiedKey>> {
-        let (name, of) = (name.or(self.nameless.as_deref())?, |name: &str| self.hosts.get(name)?.certificate.as_ref());
+        let name = name.or(self.nameless.as_deref())?;
+        let of = |name: &str| self.hosts.get(name)?.certificate.as_ref();
         of(name).or_else(|| of(&wildcard(name)?))
     }
 }

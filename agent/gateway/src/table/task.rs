@@ -332,7 +332,9 @@ impl Lease {
     }
 
     pub fn count_answer(&mut self) {
-        self.sender.iter_mut().for_each(|sender| sender.answers = sender.answers.saturating_add(1));
+        if let Some(sender) = &mut self.sender {
+            sender.answers = sender.answers.saturating_add(1);
+        }
     }
 
     /// Whether the task's host has stopped answering on this connection.

@@ -43,7 +43,7 @@ async fn no_post_fails_while_tasks_daemons_and_gateways_are_replaced() {
     node.apply().await;
     let answered = Arc::new(AtomicU64::new(0));
     let stop = CancellationToken::new();
-    let mut clients = JoinSet::from_iter((0..8).map(|_| post(node.ports[0], Arc::clone(&answered), stop.clone())));
+    let mut clients: JoinSet<_> = (0..8).map(|_| post(node.ports[0], Arc::clone(&answered), stop.clone())).collect();
     for round in 2..=20 {
         let before = answered.load(Relaxed);
         while answered.load(Relaxed) < before + 50 {

@@ -163,7 +163,8 @@ impl Tasks {
         }
         let seen = std::iter::from_fn(|| self.requests.try_recv().ok()).last();
         if let Some(own) = answer.as_mut().filter(|answer| seen.is_none() || answer.first_line == "502") {
-            (own.headers, own.body) = Default::default();
+            own.headers = Default::default();
+            own.body = Default::default();
         }
         (seen, answer)
     }

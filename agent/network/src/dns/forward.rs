@@ -61,7 +61,7 @@ impl Forwarder {
         let mut complaint = None;
         let is_short = request.labels == 1;
         let patience = if is_short { SHORT_NAME_TIMEOUT } else { SERVER_TIMEOUT };
-        let netns = netns.filter(|_| !own.is_empty());
+        let netns = if own.is_empty() { None } else { netns };
         for server in servers(own, &node) {
             match timeout(patience, self.ask_one(SocketAddr::new(server, self.port), netns, request, packet)).await {
                 Ok(Ok((header, reply))) if !header.try_next => return request.relay(reply, transport),

@@ -70,7 +70,11 @@ pub fn decide(request: &Request, order: &[ZoneKey], zones: &Zones, rng: &mut imp
                 }
                 return Decision::Alias(target, Some(addresses));
             }
-            Record::Server { port, host } => servers.extend((kind == RecordType::SRV).then_some((port, host))),
+            Record::Server { port, host } => {
+                if kind == RecordType::SRV {
+                    servers.push((port, host));
+                }
+            }
         }
     }
     if !servers.is_empty() {
@@ -106,10 +110,13 @@ pub fn find<'a>(name: &str, order: &[ZoneKey], zones: &'a Zones) -> Found<'a> {
 
 /// The addresses for a query of that type, in random order, written to `chosen`.
 pub fn choose(known: NameAddresses<'_>, kind: RecordType, rng: &mut impl Rng, chosen: &mut Vec<IpAddr>) {
-    let v4 = known.v4.iter().filter(|_| matches!(kind, RecordType::A | RecordType::ANY));
-    let v6 = known.v6.iter().filter(|_| matches!(kind, RecordType::AAAA | RecordType::ANY));
     chosen.clear();
-    chosen.extend(v4.copied().map(IpAddr::V4).chain(v6.copied().map(IpAddr::V6)));
+    if matches!(kind, RecordType::A | RecordType::ANY) {
+        chosen.extend(known.v4.iter().copied().map(IpAddr::V4));
+    }
+    if matches!(kind, RecordType::AAAA | RecordType::ANY) {
+        chosen.extend(known.v6.iter().copied().map(IpAddr::V6));
+    }
     chosen.shuffle(rng);
 }
 

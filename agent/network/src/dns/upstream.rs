@@ -57,7 +57,7 @@ pub fn parse(text: &str) -> Vec<IpAddr> {
     text.lines()
         .filter_map(|line| {
             let mut words = line.split_whitespace();
-            (words.next() == Some("nameserver")).then(|| words.next()?.parse().ok()).flatten()
+            if words.next() == Some("nameserver") { words.next()?.parse().ok() } else { None }
         })
         .take(MAX_SERVERS)
         .collect()

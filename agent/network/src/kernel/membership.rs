@@ -70,9 +70,9 @@ impl Inner {
             (state.last_known.index, state.view.clone())
         };
         // Only with a view: without one the link would lose its peers.
-        let tunnel = match index.filter(|_| !view.peers.is_empty()) {
-            Some(index) => self.sync_tunnel(index, &view).await,
-            None => Ok(()),
+        let tunnel = match index {
+            Some(index) if !view.peers.is_empty() => self.sync_tunnel(index, &view).await,
+            _ => Ok(()),
         };
         self.note_failure(forgotten.and(moved).and(tunnel))
     }

@@ -128,7 +128,9 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
             last = Instant::now();
             due = None;
             // Before the check: later changes must notify again.
-            notifier.iter().for_each(ChangeNotifier::reset);
+            if let Some(notifier) = &notifier {
+                notifier.reset();
+            }
         }
         let subscription = Subscription { notifier: notifier.as_ref(), was_notified };
         let changes =

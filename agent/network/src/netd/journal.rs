@@ -52,8 +52,10 @@ impl Journal {
         let mut entry = vec![0; HEAD];
         postcard::to_extend(update, &mut entry).map_err(io::Error::other)?;
         let (head, body) = entry.split_at_mut(HEAD);
-        let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MAX_UPDATE);
-        let Some(length) = length else { return Ok(false) };
+        if body.len() > MAX_UPDATE {
+            return Ok(false);
+        }
+        let Ok(length) = u32::try_from(body.len()) else { return Ok(false) };
         head[..4].copy_from_slice(&length.to_le_bytes());
         head[4..].copy_from_slice(&crc32fast::hash(body).to_le_bytes());
         let after = self.length + u64::try_from(entry.len()).unwrap_or(u64::MAX);

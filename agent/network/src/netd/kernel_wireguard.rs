@@ -46,7 +46,8 @@ fn difference(before: &BTreeMap<Key, PeerSettings>, wanted: &BTreeMap<Key, PeerS
         let known = before.get(key);
         if known != Some(set) {
             let is_same = known.is_some_and(|known| known.endpoint == set.endpoint);
-            put.push((*key, PeerSettings { endpoint: set.endpoint.filter(|_| !is_same), ..set.clone() }));
+            let endpoint = if is_same { None } else { set.endpoint };
+            put.push((*key, PeerSettings { endpoint, ..set.clone() }));
         }
     }
     // An address that moves between peers belongs to the peer that is set last.

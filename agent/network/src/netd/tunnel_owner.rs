@@ -248,7 +248,7 @@ fn peers(wanted: &[TunnelPeer], active_keys: &[Key], keepalive: Option<Duration>
                 preshared_key: None,
                 endpoint: Some(peer.endpoint),
                 allowed_ips: if key == *active_key { vec![address] } else { Vec::new() },
-                keepalive: keepalive.filter(|_| key == *active_key),
+                keepalive: if key == *active_key { keepalive } else { None },
             });
         }
     }

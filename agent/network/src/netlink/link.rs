@@ -54,7 +54,7 @@ impl Link {
             mac: fixed(attributes, libc::IFLA_ADDRESS).map(Mac),
             bridge: number(libc::IFLA_MASTER).filter(|index| *index != 0),
             group: number(libc::IFLA_GROUP).unwrap_or_default(),
-            vxlan: find(info, libc::IFLA_INFO_DATA).filter(|_| kind == "vxlan").and_then(vxlan),
+            vxlan: if kind == "vxlan" { find(info, libc::IFLA_INFO_DATA).and_then(vxlan) } else { None },
             kind,
         })
     }

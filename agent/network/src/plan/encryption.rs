@@ -215,8 +215,11 @@ pub fn from_tunnel(ip: Ip) -> Vec<Rule> {
 /// Rules for packets from the node itself. While the WireGuard link is missing, packets to its addresses would take
 /// another route.
 pub fn outgoing(ip: Ip, facts: &NodeFacts) -> Vec<Rule> {
+    if ip != Ip::V4 {
+        return Vec::new();
+    }
     let link = facts.names.wireguard();
-    let ranges = facts.tunnels.iter().filter(|_| ip == Ip::V4);
+    let ranges = facts.tunnels.iter();
     ranges.map(|range| Rule::of(ip).destination(*range).oif_not(&link).oif_not("lo").drop()).collect()
 }
 
@@ -225,8 +228,11 @@ pub fn outgoing(ip: Ip, facts: &NodeFacts) -> Vec<Rule> {
 pub fn forwarded(ip: Ip, facts: &NodeFacts) -> Vec<Rule> {
     let link = facts.names.wireguard();
     let mut rules = vec![Rule::of(ip).iif(&link).drop(), Rule::of(ip).oif(&link).drop()];
-    let ranges = facts.tunnels.iter().filter(|_| ip == Ip::V4);
-    rules.extend(ranges.map(|range| Rule::of(ip).destination(*range).drop()));
+    if ip == Ip::V4
+        && let Some(range) = facts.tunnels
+    {
+        rules.push(Rule::of(ip).destination(range).drop());
+    }
     rules
 }
 

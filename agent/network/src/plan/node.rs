@@ -309,8 +309,11 @@ fn forward_rules(ip: Ip, facts: &NodeFacts, mesh: &str) -> Vec<Rule> {
         rules.push(Rule::of(ip).iif(&bridge.link).drop());
         rules.push(Rule::of(ip).oif(&bridge.link).drop());
     }
-    let api = facts.api.filter(|_| ip == Ip::V4);
-    rules.extend(api.map(|nodes| Rule::of(ip).destination_port(TCP, API_PORT).oif(mesh).destination(nodes).accept()));
+    if ip == Ip::V4
+        && let Some(nodes) = facts.api
+    {
+        rules.push(Rule::of(ip).destination_port(TCP, API_PORT).oif(mesh).destination(nodes).accept());
+    }
     rules.extend([
         // Sandboxes on different networks reach each other only through published ports.
         Rule::of(ip).oif_group(TASK_GROUP).was_dnat().accept(),

@@ -75,7 +75,10 @@ fn entries_of(
     // The Ethernet address is derived from the IPv4 address, also for entries of IPv6 addresses.
     let elsewhere =
         Some(endpoint.node) != local_switch.node && there().all(|address| !local_switch.local.contains(&address));
-    let Some(mac) = there().find_map(mac_of).filter(|_| elsewhere) else { return Vec::new() };
+    if !elsewhere {
+        return Vec::new();
+    }
+    let Some(mac) = there().find_map(mac_of) else { return Vec::new() };
     let Some(node) = view.peers.get(&endpoint.node).and_then(end) else { return Vec::new() };
     let addresses =
         there().filter(|a| local_switch.ipv6 || a.is_ipv4()).map(|address| Neighbour::Address(address, mac));

@@ -168,7 +168,9 @@ impl Exclusions {
         let mut filtered = full.clone();
         filtered.addresses.retain(|own| (ipv6 || own.address.addr().is_ipv4()) && reached(&own.network));
         // The routing mesh is encrypted.
-        filtered.mesh = full.mesh.filter(|_| !unreachable);
+        if unreachable {
+            filtered.mesh = None;
+        }
         (filtered != *full).then_some(filtered)
     }
 }

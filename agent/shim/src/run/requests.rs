@@ -130,7 +130,7 @@ impl Shim {
         if exec.id.is_empty() || self.by_exec(&exec.id).is_some() {
             return Err("the exec session needs an id of its own".to_owned());
         }
-        let init = self.processes.get(&INIT).filter(|_| self.started_at.is_some());
+        let init = if self.started_at.is_some() { self.processes.get(&INIT) } else { None };
         let Some(init) = init.and_then(|p| p.pidfd.as_ref()) else {
             return Err("cannot exec in a stopped container".to_owned());
         };

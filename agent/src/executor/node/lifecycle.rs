@@ -287,7 +287,8 @@ impl NodeExecutor {
     /// Probes a container if it runs.
     fn watch(&self, unit: &TaskUnit, index: usize, sandbox: Option<&Sandbox>, fresh: bool) {
         let spec = &unit.spec.task.containers[index];
-        let (Some(pod), id) = (&spec.pod, unit.container_id(index)) else { return };
+        let Some(pod) = &spec.pod else { return };
+        let id = unit.container_id(index);
         let Ok(container) = self.runner.containers.inspect(id) else { return };
         if pod.details.is_some() && (fresh || is_live(container.state.status)) {
             self.live_pods().insert(unit.task.id);

@@ -229,7 +229,7 @@ pub fn container_config(
         log: unit.spec.task.log_driver.clone(),
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),
         origin: Some(Box::new(super::history::origin(unit, node, index))),
-        identity: Identity::of(&unit.spec, unit.task.slot).filter(|_| index == 0).map(Box::new),
+        identity: if index == 0 { Identity::of(&unit.spec, unit.task.slot).map(Box::new) } else { None },
         console_size: (0, 0),
         volume_driver: String::new(),
         posted: String::new(),

@@ -61,7 +61,7 @@ impl NodeExecutor {
         let sent = changes.borrow_and_update().clone();
         let context = plan::context(unit, self.node, &self.description);
         let has_arrived = ids.iter().all(|id| sent.contains_key(id));
-        let specs = has_arrived.then(|| files::containers(unit, &context).ok()).flatten().unwrap_or_default();
+        let specs = if has_arrived { files::containers(unit, &context).unwrap_or_default() } else { Vec::new() };
         for (index, spec) in specs.iter().enumerate() {
             let all = PodDetails::of(spec).into_iter().flat_map(|pod| pod.folders.iter().enumerate());
             for folder in all.filter(|(_, folder)| folder.sub_path.is_empty()) {

@@ -80,9 +80,8 @@ impl NodeExecutor {
     async fn end_of_log(&self, id: ContainerId, limit: usize) -> Vec<u8> {
         let tail = Some(LOG_LINES);
         let query = LogQuery { stdout: true, stderr: true, follow: false, tail, since_nanos: None, until_nanos: None };
-        let (Ok(mut lines), mut bytes) = (self.runner.containers.logs(id, query), Vec::new()) else {
-            return Vec::new();
-        };
+        let Ok(mut lines) = self.runner.containers.logs(id, query) else { return Vec::new() };
+        let mut bytes = Vec::new();
         while let Some(Ok(line)) = lines.next().await {
             bytes.extend_from_slice(&line.bytes);
             bytes.drain(..bytes.len().saturating_sub(limit));

@@ -42,6 +42,9 @@ impl Progress {
 
     /// A stream that fails after a cancellation was closed because of it, and must not cause another try.
     pub(crate) fn attribute(&self, error: Error) -> Error {
-        self.check().err().filter(|_| error.is_connection()).unwrap_or(error)
+        match self.check() {
+            Err(cancelled) if error.is_connection() => cancelled,
+            _ => error,
+        }
     }
 }

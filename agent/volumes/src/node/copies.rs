@@ -321,9 +321,11 @@ impl CopyStore for NodeCopies {
             }
             // A copy of a volume that is on this node now is outdated for certain.
             let is_here = orders.primaries.iter().any(|order| order.volumes.contains(&name));
-            match COPY_LIFE.checked_sub(age).filter(|_| !is_here) {
-                Some(left) => next = Some(next.map_or(left, |next: Duration| next.min(left)) + Duration::from_secs(1)),
-                None => {
+            match COPY_LIFE.checked_sub(age) {
+                Some(left) if !is_here => {
+                    next = Some(next.map_or(left, |next: Duration| next.min(left)) + Duration::from_secs(1))
+                }
+                _ => {
                     let first = name.clone();
                     self.on_standby(&first, move |volumes| {
                         volumes.remove_copy(Shelf::Standbys, &name).map_err(permanent)

@@ -165,7 +165,8 @@ impl Hooked {
         let mut said = Vec::new();
         let copied = async {
             while let Some(chunk) = output.next().await.transpose()? {
-                match file.as_mut().filter(|_| chunk.stream == OutputStream::Stdout) {
+                let dump = if chunk.stream == OutputStream::Stdout { file.as_mut() } else { None };
+                match dump {
                     Some(file) if !skep_mirror::has_room(&*file, chunk.bytes.len() as u64) => {
                         return Err(std::io::Error::other(
                             "the dump does not fit on the disk beside the running services",

@@ -121,7 +121,9 @@ impl VolumeStore for NodeVolumes {
             runner.volumes.seal(name, epoch).map(|()| true).map_err(permanent)
         };
         let is_sealed = self.exclusively(name, seal).await?;
-        self.offer_of(name, epoch).filter(|_| is_sealed).inspect(|offer| offer.sealed.cancel());
+        if is_sealed && let Some(offer) = self.offer_of(name, epoch) {
+            offer.sealed.cancel();
+        }
         Ok(is_sealed)
     }
 

@@ -63,7 +63,9 @@ impl Protector {
         let this = Arc::new(self);
         let mut workers = Workers::default();
         let mut _collector = None;
-        remembered.orders().into_iter().for_each(|orders| workers.start(this.workers_for(&orders)));
+        if let Some(orders) = remembered.orders() {
+            workers.start(this.workers_for(&orders));
+        }
         loop {
             let current = received.borrow_and_update().clone();
             if let Some(current) = current {

@@ -20,9 +20,11 @@ impl Protector {
         let granted = CancellationToken::new();
         let offer = async {
             // A standby that is sent a round concludes that the containers are under the lease.
-            for name in order.volumes.iter().filter(|_| order.is_leased) {
-                granted.cancelled().await;
-                persist(name, || self.store.require_lease(name, true)).await;
+            if order.is_leased {
+                for name in &order.volumes {
+                    granted.cancelled().await;
+                    persist(name, || self.store.require_lease(name, true)).await;
+                }
             }
             let offer = |standby| self.store.offer_rounds(&order.volumes, standby, order.max_pause);
             let _offers: Vec<_> = order.standbys.iter().copied().map(offer).collect();

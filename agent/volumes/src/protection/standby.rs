@@ -156,7 +156,10 @@ impl Protector {
         let mut following = std::pin::pin!(self.follow(order, grants, rounds));
         let next = self.until_changed(order, &mut following).await;
         let is_fenced = next.fence.is_some() && next.is_leased && !next.is_promoted && next.owner == order.owner;
-        let Some(owner) = next.owner.filter(|_| is_fenced) else { return next };
+        if !is_fenced {
+            return next;
+        }
+        let Some(owner) = next.owner else { return next };
         grants.update(|grantor| grantor.owner = None);
         tokio::select! {
             biased;

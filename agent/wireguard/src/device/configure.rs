@@ -136,9 +136,9 @@ fn new_remote(
     };
     // A peer whose secrets changed keeps its timestamps. Otherwise recorded initiations would be accepted again.
     let same_identity = old.identity.as_ref().is_some_and(|old| Arc::ptr_eq(old, identity));
-    let times = match old.by_key.get(&peer.public_key).filter(|_| same_identity) {
-        Some(remote) => remote.core.lock().times(),
-        None => saved_times.get(&peer.public_key).copied().unwrap_or_default(),
+    let times = match old.by_key.get(&peer.public_key) {
+        Some(remote) if same_identity => remote.core.lock().times(),
+        _ => saved_times.get(&peer.public_key).copied().unwrap_or_default(),
     };
     let settings = Settings { identity: identity.clone(), timers: shared.timers.clone(), mtu: shared.mtu as usize };
     RemotePeer {

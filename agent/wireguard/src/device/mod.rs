@@ -264,7 +264,8 @@ impl Device {
     /// The current state and all counters.
     pub fn status(&self) -> Status {
         let shared = &*self.shared;
-        let (now, wall) = (shared.now(), SystemTime::now());
+        let now = shared.now();
+        let wall = SystemTime::now();
         let peers = shared.table.load();
         let peers = peers.by_key.values().map(|remote| {
             let handshake_age = remote.core.lock().latest_handshake().map(|at| now.saturating_sub(at));

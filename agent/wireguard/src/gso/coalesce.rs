@@ -79,7 +79,7 @@ impl Coalescer {
                 }
             }
         }
-        self.begin(buffer, range, layout.filter(|_| can_coalesce));
+        self.begin(buffer, range, if can_coalesce { layout } else { None });
     }
 
     fn begin(&mut self, buffer: &[u8], range: Range<usize>, layout: Option<Layout>) {

@@ -102,11 +102,11 @@ impl Dockerfile {
     /// # Errors
     /// With `# check=error=true`, the first finding.
     pub fn refuse_violations(&self, warnings: &[Warning], options: Option<&str>) -> Result<(), Error> {
-        match warnings.first().filter(|_| self.is_strict(options)) {
-            Some(first) => {
+        match warnings.first() {
+            Some(first) if self.is_strict(options) => {
                 Err(Error::new(first.lines, format!("lint violation found for rules: {}: {}", first.rule, first.text)))
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 
@@ -124,7 +124,8 @@ impl Dockerfile {
                     let is_paid = |names: &&BTreeSet<String>| {
                         expander.spend(names.iter().map(|name| name.len() + 32).sum()).is_ok()
                     };
-                    (inherited, defined.filter(|_| !has_triggers).filter(is_paid).cloned())
+                    let defined = if has_triggers { None } else { defined.filter(is_paid).cloned() };
+                    (inherited, defined)
                 }
                 Ok((Base::Scratch, _)) => (Inherited::default(), Some(BTreeSet::new())),
                 Ok((Base::Image(_), _)) | Err(_) => {

@@ -64,8 +64,11 @@ pub fn uses(stage: &Stage, expander: &Expander, defined: &mut BTreeSet<String>, 
         if let Kind::Arg(all) = kind {
             // Each sees those before it.
             for (name, default) in all {
-                let scan =
-                    |values: &dyn crate::Variables| default.iter().for_each(|text| drop(expander.word(text, values)));
+                let scan = |values: &dyn crate::Variables| {
+                    if let Some(text) = default {
+                        drop(expander.word(text, values));
+                    }
+                };
                 report(&undefined(scan, |name| defined.contains(name)), defined, *lines, found);
                 defined.insert(name.clone());
             }
@@ -118,10 +121,16 @@ fn expanded_words(kind: &Kind) -> Vec<&String> {
 
 /// Sources that `.dockerignore` excludes. With exceptions, something below them may be there.
 pub fn ignored_sources(stage: &Stage, around: &Surroundings<'_>, found: &mut Vec<Warning>) {
-    for instruction in stage.instructions.iter().filter(|_| !around.ignore.has_exceptions()) {
+    if around.ignore.has_exceptions() {
+        return;
+    }
+    for instruction in &stage.instructions {
         let Kind::Copy(copy) = &instruction.kind else { continue };
+        if !copy.from.is_empty() {
+            continue;
+        }
         let is_path = |source: &&String| !source.contains(['$', '<', ':']) && !GitAddress::is_git(source);
-        for source in copy.sources.iter().filter(is_path).filter(|_| copy.from.is_empty()) {
+        for source in copy.sources.iter().filter(is_path) {
             let path = clean_relative(source);
             if !path.is_empty() && around.ignore.excludes(path.as_bytes()) {
                 let verb = if copy.is_add { "Add" } else { "Copy" };

@@ -108,7 +108,8 @@ impl Scanner {
             .map(|(unread, part)| ((part.segment.last, (part.segment.number, part.from)), unread))
             .collect();
         let mut newest = BinaryHeap::<Reverse<u64>>::new();
-        let start = |newest: &BinaryHeap<Reverse<u64>>| newest.peek().filter(|_| newest.len() == count).map(|at| at.0);
+        let start =
+            |newest: &BinaryHeap<Reverse<u64>>| if newest.len() == count { newest.peek().map(|at| at.0) } else { None };
         while let Some(((last, _), next)) = unread.pop_last() {
             if start(&newest).is_some_and(|start| last <= start) {
                 break;

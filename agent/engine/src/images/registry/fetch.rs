@@ -80,7 +80,7 @@ impl Session {
                 .tags
                 .unwrap_or_default();
             let before = tags.len();
-            let after_full = page.last().filter(|_| page.len() >= TAGS_AT_ONCE).cloned();
+            let after_full = if page.len() >= TAGS_AT_ONCE { page.last().cloned() } else { None };
             tags.extend(page);
             url = match (link, after_full) {
                 // A registry without pagination returns all tags each time.

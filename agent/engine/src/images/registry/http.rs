@@ -128,7 +128,10 @@ fn retry_after(text: &str, now: jiff::Timestamp) -> Option<Duration> {
 fn user_agent(upstream: &str) -> String {
     let mut escaped = String::new();
     for c in upstream.chars().filter(|c| (' '..='~').contains(c)).take(256) {
-        escaped.extend("();\\".contains(c).then_some('\\').into_iter().chain([c]));
+        if "();\\".contains(c) {
+            escaped.push('\\');
+        }
+        escaped.push(c);
     }
     if escaped.is_empty() { USER_AGENT.to_owned() } else { format!("{USER_AGENT} UpstreamClient({escaped})") }
 }

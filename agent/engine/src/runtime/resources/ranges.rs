@@ -8,7 +8,10 @@ const MAX: u32 = 8192;
 /// The numbers in a list; `None` for an invalid one.
 pub fn parse(list: &str) -> Option<BTreeSet<u32>> {
     let mut numbers = BTreeSet::new();
-    for part in list.trim().split(',').filter(|_| !list.trim().is_empty()) {
+    if list.trim().is_empty() {
+        return Some(numbers);
+    }
+    for part in list.trim().split(',') {
         let (first, last) = part.trim().split_once('-').unwrap_or((part.trim(), part.trim()));
         let first: u32 = first.trim().parse().ok()?;
         let last: u32 = last.trim().parse().ok()?;

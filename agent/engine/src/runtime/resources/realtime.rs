@@ -14,7 +14,10 @@ const RUNTIME: &str = "cpu.rt_runtime_us";
 /// # Errors
 /// When the kernel refuses, because other cgroups have the budget.
 pub fn grant(cgroups: &Cgroups) -> io::Result<()> {
-    let Some(root) = cgroups.root("cpu").filter(|_| cgroups.version() == 1) else { return Ok(()) };
+    if cgroups.version() != 1 {
+        return Ok(());
+    }
+    let Some(root) = cgroups.root("cpu") else { return Ok(()) };
     let budget = fs::read_to_string(root.join(RUNTIME))?;
     let mut dir = root.to_owned();
     for part in Path::new(cgroups.parent().trim_matches('/')).components() {

@@ -96,8 +96,10 @@ impl Support {
 /// an empty cgroup that is named after `container`. Blocking.
 pub fn ignores_soft_limit(cgroups: &Cgroups, container: &str) -> bool {
     const LIMIT: &str = "1073741824";
-    let dir = cgroups.dir("memory", &format!("{container}.probe")).filter(|_| cgroups.version() == 1);
-    let Some(dir) = dir else { return false };
+    if cgroups.version() != 1 {
+        return false;
+    }
+    let Some(dir) = cgroups.dir("memory", &format!("{container}.probe")) else { return false };
     let file = dir.join("memory.soft_limit_in_bytes");
     let kept = fs::create_dir_all(&dir).and_then(|()| fs::write(&file, LIMIT)).and_then(|()| fs::read_to_string(&file));
     // Fails only if it was not created.

@@ -45,8 +45,10 @@ mod tests {
     fn no_five_minutes_have_more_than_900_requests() {
         let mut budget = Budget::default();
         let start = Instant::now();
-        let mut allowed =
-            |seconds| (0..600).filter(|_| budget.spend(start + Duration::from_secs(seconds)).is_ok()).count();
+        let mut allowed = |seconds| {
+            let now = start + Duration::from_secs(seconds);
+            (0..600).map(|_| budget.spend(now)).filter(Result::is_ok).count()
+        };
         assert_eq!([0, 100, 299, 300, 400].map(&mut allowed), [600, 300, 0, 600, 300]);
     }
 }

@@ -122,7 +122,10 @@ pub fn apply(coding: Option<Coding>, cached: Option<Coding>, response: &mut Resp
     }
     vary(response.headers_mut(), "Accept-Encoding");
     let is_short = response.body().size_hint().upper().is_some_and(|bytes| bytes < MIN_BYTES);
-    let Some(coding) = coding.filter(|_| !is_short && response.body().is_relayed()) else { return };
+    let Some(coding) = coding else { return };
+    if is_short || !response.body().is_relayed() {
+        return;
+    }
     let Some(compressor) = Compressor::new(coding) else { return };
     response.body_mut().compress(compressor);
     let headers = response.headers_mut();
@@ -228,7 +231,7 @@ mod tests {
             ("gzip;q=0, *", None),
             ("gzip;q=NaN, zstd;", None),
         ] {
-            let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(accepted))]);
+            let headers: HeaderMap = [(ACCEPT_ENCODING, HeaderValue::from_static(accepted))].into_iter().collect();
             assert_eq!(choose(&headers), expected, "{accepted}");
         }
     }

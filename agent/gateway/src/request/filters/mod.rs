@@ -31,7 +31,7 @@ impl ResponseFilters {
     pub fn new(filters: &Arc<Filters>, selection: &Selection, head: &mut Parts) -> Self {
         let cors = filters.cors.as_ref().map(|cors| cors::Asked::new(cors, head)).unwrap_or_default();
         let may_compress = filters.compresses && head.method != Method::HEAD;
-        let coding = may_compress.then(|| compress::choose(&head.headers)).flatten();
+        let coding = if may_compress { compress::choose(&head.headers) } else { None };
         let cached = if filters.compresses { compress::restore_tags(&mut head.headers) } else { None };
         let expanded = expand(&filters.response_headers, selection, head);
         Self { filters: Arc::clone(filters), is_https: selection.origin.is_https, cors, coding, cached, expanded }

@@ -416,7 +416,7 @@ pub fn ensure_bridge(
     let mtu = bridge.options.mtu.unwrap_or(mtu);
     let mut rtnl = Rtnl::open(netns).step("open rtnetlink")?;
     let there = rtnl.link(&name).step("read a link")?;
-    let ipv6 = bridge.ipv6.filter(|_| sysctl::has_ipv6(netns));
+    let ipv6 = if bridge.ipv6.is_some() && sysctl::has_ipv6(netns) { bridge.ipv6 } else { None };
     let mut parameters = Vec::new();
     if there.is_none() {
         rtnl.send(Requests::new().add_bridge(&name, Some(Mac::of(bridge.gateway())), mtu, BRIDGE_GROUP))

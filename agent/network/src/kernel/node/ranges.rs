@@ -106,8 +106,8 @@ pub fn settle_bridges(
         let in_use = state.subnet_in_use(&name).is_some();
         let Some(bridge) = state.bridges.get_mut(&name) else { continue };
         let Some(other) = ranges::taken(&bridge.subnet.into(), &uses) else { continue };
-        let free = ranges::local_network(&config.pools, &all)
-            .filter(|_| !in_use && bridge.addressing == Addressing::default());
+        let can_move = !in_use && bridge.addressing == Addressing::default();
+        let free = if can_move { ranges::local_network(&config.pools, &all) } else { None };
         let Some(free) = free else {
             tracing::warn!(network = name, subnet = %bridge.subnet, by = other.by, "this host uses addresses in the \
                      subnet of this network: create the network again with another subnet");
@@ -137,14 +137,14 @@ pub fn settle_bridges(
     let name = DEFAULT_BRIDGE.to_owned();
     let DefaultBridge { mut options, addressing, ipv6 } = config.bridge.clone();
     options.link = default_link(netns, options.link, before.as_ref(), in_use.is_some())?;
-    let ipv6 = match ipv6.filter(|_| sysctl::has_ipv6(netns)) {
-        Some(asked) => {
+    let ipv6 = match ipv6 {
+        Some(asked) if sysctl::has_ipv6(netns) => {
             sysctl::forward6(netns).step("let the node forward packets of IPv6")?;
             // A generated subnet stays the same.
-            let kept = before.as_ref().and_then(|bridge| bridge.ipv6).filter(|_| asked.subnet.is_none());
+            let kept = if asked.subnet.is_none() { before.as_ref().and_then(|bridge| bridge.ipv6) } else { None };
             Some(kept.map_or_else(|| bridge6(&name, asked, &uses, rand::random()), Ok)?)
         }
-        None => None,
+        _ => None,
     };
     let extras = BridgeExtras::default();
     let bridge = Bridge { name: name.clone(), number: 0, subnet, internal: false, addressing, ipv6, options, extras };

@@ -116,7 +116,9 @@ impl Inner {
             Trace::begin(&self.netns, &format!("{}-trace", self.config.names().table()), OUTSIDE_ADDRESS).ok();
         let mut attempt = |from: &Netns, to: Ipv4Addr, port| {
             let failure = connect(from, SocketAddrV4::new(to, port)).err().map(|error| error.to_string());
-            let dropped = trace.as_mut().and_then(Trace::dropped).filter(|_| failure.is_some());
+            // Also read after a success, so that the next attempt sees only its own packets.
+            let traced = trace.as_mut().and_then(Trace::dropped);
+            let dropped = if failure.is_some() { traced } else { None };
             Attempt { failure, dropped }
         };
         Ok((attempt(&inside, OUTSIDE_ADDRESS, outer), attempt(&outside, NODE_ADDRESS, published)))

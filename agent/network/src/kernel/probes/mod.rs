@@ -275,8 +275,12 @@ impl Inner {
         let links: BTreeMap<&str, bool> = links.iter().map(|link| (link.name.as_str(), link.up)).collect();
         let names = self.config.names();
         let mut wanted = bridges;
-        wanted.extend(index.map(|_| names.mesh()));
-        wanted.extend(index.filter(|_| failure.is_none()).map(|_| names.wireguard()));
+        if index.is_some() {
+            wanted.push(names.mesh());
+            if failure.is_none() {
+                wanted.push(names.wireguard());
+            }
+        }
         let differs = |name: String| match links.get(name.as_str()) {
             Some(true) => None,
             Some(false) => Some(format!("link {name} is down")),

@@ -35,7 +35,7 @@ impl State {
             if !is_there(&links, &kind) {
                 let name = free_name(&links, LINK_PREFIX);
                 let mac = Mac::of(address.addr());
-                let address6 = overlay.address6.filter(|_| self.ipv6);
+                let address6 = if self.ipv6 { overlay.address6 } else { None };
                 links.push(SandboxLink { name, kind, address, mac, gateway: None, address6, gateway6: None });
             }
         }
@@ -59,8 +59,8 @@ impl State {
                 None => self.next_free(bridge.pool())?,
             };
             let gateway = (!bridge.internal).then(|| bridge.gateway());
-            let (mut address6, mut gateway6) =
-                self.address6(bridge.ipv6.filter(|_| has_ipv6), bridge.internal, attachment)?;
+            let ipv6 = if has_ipv6 { bridge.ipv6 } else { None };
+            let (mut address6, mut gateway6) = self.address6(ipv6, bridge.internal, attachment)?;
             if has_ipv6 && bridge.ipv6.is_none() && needs_twin {
                 // Its published ports are also open on IPv6; it has no other use of IPv6.
                 let prefix_len = twin_net(bridge.subnet).prefix_len();
@@ -92,8 +92,8 @@ impl State {
             Some(address) => self.claim(network.pool(), address)?,
             None => self.next_free(network.pool())?,
         };
-        let (address6, mut gateway6) =
-            self.address6(network.ipv6.filter(|_| has_ipv6), network.internal, attachment)?;
+        let ipv6 = if has_ipv6 { network.ipv6 } else { None };
+        let (address6, mut gateway6) = self.address6(ipv6, network.internal, attachment)?;
         let mut gateway = (!network.internal).then(|| network.gateway());
         let mac = match network.mode {
             SharingMode::Macvlan(_) => attachment.mac.unwrap_or_else(|| Mac::of(address)),

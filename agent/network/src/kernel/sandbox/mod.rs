@@ -112,8 +112,10 @@ impl LiveSandbox {
             let state = inner.state();
             (state.pods.clone(), state.view.clone())
         };
-        let isolation =
-            record.spec.task.filter(|_| !record.spec.is_host_relay).and_then(|task| pods.isolation(&view, task));
+        let isolation = match record.spec.task {
+            Some(task) if !record.spec.is_host_relay => pods.isolation(&view, task),
+            _ => None,
+        };
         (isolation.unwrap_or_else(|| self.isolation.clone()), pods.sticky().collect())
     }
 

@@ -22,7 +22,7 @@ impl Inner {
         let id = spec.id.clone();
         let _busy = BusyGuard::new(&self, &id);
         let live = self.live.of(&id).lock_owned().await;
-        let known = self.state().records.get(&id).cloned().filter(|_| live.is_some());
+        let known = if live.is_some() { self.state().records.get(&id).cloned() } else { None };
         let Some(record) = known else { return Err(NetworkError::UnknownSandbox { id: id.to_string() }) };
         let same = SandboxSpec {
             overlays: spec.overlays.clone(),

@@ -155,7 +155,7 @@ impl State {
         used.insert(pool.gateway);
         let first = pool.range.0.number();
         let last = pool.range.1.number();
-        let cursor = self.cursors.get(&pool.name).copied().filter(|_| pool.order == Order::InTurn);
+        let cursor = if pool.order == Order::InTurn { self.cursors.get(&pool.name).copied() } else { None };
         let start = cursor.filter(|at| (first..=last).contains(at)).unwrap_or(first);
         let mut free = (start..=last).chain(first..start).filter(|number| !used.contains(&A::of_number(*number)));
         let found =

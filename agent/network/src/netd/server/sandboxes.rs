@@ -34,7 +34,9 @@ pub(super) struct Open {
 impl Open {
     pub fn drain(self) {
         self.server.drain();
-        self.relay.into_iter().for_each(Relay::drain);
+        if let Some(relay) = self.relay {
+            relay.drain();
+        }
     }
 }
 

@@ -31,7 +31,10 @@ impl NetdServer {
     /// Creates the link if it should exist but does not, because it was deleted or could not be created. Repairs an
     /// existing link.
     pub(super) fn repair_tunnel(&mut self) {
-        let lost = self.tunnel.wanted().filter(|_| !self.tunnel.is_there()).cloned();
+        let lost = match self.tunnel.wanted() {
+            Some(wanted) if !self.tunnel.is_there() => Some(wanted.clone()),
+            _ => None,
+        };
         let Some(wanted) = lost.or_else(|| self.missing.clone()) else {
             if let Err(error) = self.tunnel.repair() {
                 tracing::debug!(%error, "cannot repair the WireGuard link");

@@ -63,7 +63,8 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
         // An alias of a service has the same addresses as the service's name.
         let of_service = service.and_then(|service| service.aliases.get(&network));
         let aliases = attachment.aliases.iter().filter(|alias| !of_service.is_some_and(|all| all.contains(alias)));
-        for (rank, name) in own.chain(aliases.filter(|_| task.serving)).enumerate() {
+        let aliases: Vec<_> = if task.serving { aliases.collect() } else { Vec::new() };
+        for (rank, name) in own.chain(aliases).enumerate() {
             add(&zone, DnsRecord { name, to: Some((address, Rank::Task(rank))) });
         }
         let Some(service) = service else { continue };
@@ -79,7 +80,7 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
             }
             // The names exist as long as there is a task, whether or not it serves.
             let to = task.serving.then_some((address, Rank::Service(rank)));
-            add(&zone, DnsRecord { name, to: to.filter(|_| by_name) });
+            add(&zone, DnsRecord { name, to: if by_name { to } else { None } });
             add(&zone, DnsRecord { name: &tasks, to: to.map(|_| (address, Rank::Service(rank + 1))) });
         }
     }

@@ -90,12 +90,14 @@ impl ZoneRefCounts {
             let was = zone.and_then(|zone| zone.known(&name));
             let known = self.names.range((name.clone(), None)..).next().is_some_and(|((first, _), _)| *first == name);
             let mut patch = NamePatch { known, ..NamePatch::default() };
-            for address in addresses.into_iter().filter(|_| known) {
-                let had = was.is_some_and(|was| has(was, address));
-                match (had, self.names.contains_key(&(name.clone(), Some(address)))) {
-                    (true, false) => patch.gone.push(address),
-                    (false, true) => patch.new.push(address),
-                    (true, true) | (false, false) => (),
+            if known {
+                for address in addresses {
+                    let had = was.is_some_and(|was| has(was, address));
+                    match (had, self.names.contains_key(&(name.clone(), Some(address)))) {
+                        (true, false) => patch.gone.push(address),
+                        (false, true) => patch.new.push(address),
+                        (true, true) | (false, false) => (),
+                    }
                 }
             }
             if known != was.is_some() || !patch.gone.is_empty() || !patch.new.is_empty() {

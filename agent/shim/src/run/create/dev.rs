@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, Uid, chownat, makedev, mknodat, symlinkat, unlinkat};
 use rustix::io::Errno;
@@ -25,7 +25,7 @@ const LINKS: [(&str, &str); 5] = [
 /// Fills a new file system on `/dev`.
 pub fn fill(dev: &OwnedFd, has_kcore: bool) -> io::Result<()> {
     for (name, major, minor) in DEVICES {
-        let path = PathBuf::from_iter([DEV, name]);
+        let path = Path::new(DEV).join(name);
         create(dev, Path::new(name), &Device { path, kind: 'c', major, minor, file_mode: 0o666, uid: 0, gid: 0 })?;
     }
     let mut links = LINKS.into_iter().chain(has_kcore.then_some(("core", "/proc/kcore")));

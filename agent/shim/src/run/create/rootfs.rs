@@ -80,7 +80,8 @@ impl Rootfs {
             if detached.is_sealed_later {
                 to_seal.push(detached.mount.try_clone().during(mounting(detached.config))?);
             }
-            match destination.to_str().filter(|_| !detached.is_bind) {
+            let file_system_at = if detached.is_bind { None } else { destination.to_str() };
+            match file_system_at {
                 Some(PROC) => proc = proc.or(Some(detached.mount)),
                 Some(TERMINALS) => terminals = terminals.or(Some(detached.mount)),
                 Some(DEV) => {

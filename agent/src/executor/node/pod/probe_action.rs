@@ -106,12 +106,17 @@ async fn http(target: &Target, get: &HttpGet) -> Result<(), String> {
 /// The target of a redirection on the same host. As with the kubelet, a redirection to another host counts as a
 /// success.
 fn redirected<B>(target: &Target, get: &HttpGet, answer: &Response<B>) -> Option<HttpGet> {
-    let location =
-        answer.headers().get(LOCATION).filter(|_| matches!(answer.status().as_u16(), 301..=303 | 307 | 308))?;
+    if !matches!(answer.status().as_u16(), 301..=303 | 307 | 308) {
+        return None;
+    }
+    let location = answer.headers().get(LOCATION)?;
     let scheme = if get.tls { "https" } else { "http" };
     let here = Url::parse(&format!("{scheme}://{}{}", authority(target, get), get.path)).ok()?;
     let there = here.join(location.to_str().ok()?).ok()?;
-    let port = there.port_or_known_default().filter(|_| there.host_str() == here.host_str())?;
+    if there.host_str() != here.host_str() {
+        return None;
+    }
+    let port = there.port_or_known_default()?;
     let path = match there.query() {
         Some(query) => format!("{}?{query}", there.path()),
         None => there.path().to_owned(),

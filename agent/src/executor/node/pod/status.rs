@@ -17,7 +17,7 @@ pub fn of(members: &[Member], restart: RestartCondition, earlier: impl Fn(usize)
             is_started,
             is_ready: is_started && member.probed.ready,
             restarts: member.container.as_ref().map_or(0, |found| found.restart_count),
-            last_run: member.last_run().filter(|_| is_backing_off).or_else(|| earlier(index)),
+            last_run: if is_backing_off && let Some(run) = member.last_run() { Some(run) } else { earlier(index) },
             message: String::new(),
         }
     };

@@ -52,7 +52,7 @@ impl Watchers {
     pub fn watch(&self, containers: &Containers, watched: Watched) {
         let Watched { task, ref pod, ref target, ran, serving, .. } = watched;
         let id = target.container;
-        let hook = pod.post_start.clone().filter(|_| watched.fresh);
+        let hook = if watched.fresh { pod.post_start.clone() } else { None };
         if hook.is_none() && Kind::ALL.iter().all(|kind| kind.of(pod).is_none()) {
             return;
         }

@@ -110,7 +110,9 @@ fn cancel_repack(fates: &mut [Fate]) {
 fn changed_entries(packs: Vec<Pack>, fates: &[Fate], files: &mut [File], now: Timestamp) -> Vec<IndexedPack> {
     for (pack, fate) in packs.iter().zip(fates) {
         let was = if pack.is_marked { pack.entry.time.map(Fate::Marked) } else { Some(Fate::Keep) };
-        pack.file.into_iter().for_each(|file| files[file].is_outdated |= was != Some(*fate));
+        if let Some(file) = pack.file {
+            files[file].is_outdated |= was != Some(*fate);
+        }
     }
     // Each backup adds a small file.
     if files.iter().filter(|file| file.blobs < INDEX_BLOBS).count() > 1 {

@@ -101,7 +101,9 @@ fn join(contents: Vec<(Id, IndexFile)>, stored: BTreeMap<Id, Listed>) -> (Vec<Pa
                 }
                 _ => Some(file),
             };
-            dropped.into_iter().for_each(|file| files[file].is_outdated = true);
+            if let Some(dropped) = dropped {
+                files[dropped].is_outdated = true;
+            }
         }
     }
     (packs.into_values().collect(), files)

@@ -126,7 +126,10 @@ impl Store for Folder {
 
 /// Creates the folder and its parents durably.
 fn make_folder(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    let Some(parent) = path.parent() else { return Ok(()) };
+    if path.is_dir() {
+        return Ok(());
+    }
     make_folder(parent)?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),

@@ -123,7 +123,7 @@ impl Trial {
         }
         // Few contents, so that a backup needs what a removed one had.
         let content =
-            Content::from_iter((0..3).map(|name| (name.to_string(), noise(self.rng.random_range(0..4), 2000))));
+            (0..3).map(|name| (name.to_string(), noise(self.rng.random_range(0..4), 2000))).collect::<Content>();
         content
             .iter()
             .for_each(|(name, bytes)| _ = self.bucket.world.write(&format!("{}/{name}", self.sequence), bytes));

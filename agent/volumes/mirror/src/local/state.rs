@@ -69,7 +69,8 @@ pub fn decode(body: &[u8]) -> Result<(Circumstances, Key, Table), Error> {
         let number = input.read()?;
         let born = input.read()?;
         inode.origin = NonZeroU32::new(born).map(|born| Identity { number, born });
-        (inode.settled_at, inode.allocated) = (input.read()?, input.read()?);
+        inode.settled_at = input.read()?;
+        inode.allocated = input.read()?;
     }
     input.finish()?;
     Ok((Circumstances(*digest), key, table))

@@ -60,7 +60,9 @@ impl Capture {
                 };
             sender.compare(&entries, plan)?;
             sender.check_unchanged(&entries)?;
-            sender.source.traced.iter_mut().for_each(|traced| traced.end_round());
+            if let Some(traced) = &mut sender.source.traced {
+                traced.end_round();
+            }
             Ok(())
         })
     }
@@ -83,7 +85,9 @@ impl Capture {
         work: impl FnOnce(&mut Sender<'_, '_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.0 = source.attempt(progress, |source| {
-            source.traced.iter_mut().for_each(|traced| traced.update());
+            if let Some(traced) = &mut source.traced {
+                traced.update();
+            }
             let out = Output::Stream(FrameWriter::resume(out));
             let mut sender = Sender { source, out, progress, summary: PassSummary { kind, ..self.0 } };
             work(&mut sender)?;

@@ -29,7 +29,9 @@ struct Parking {
 }
 
 pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
-    source.traced.iter_mut().for_each(Traced::begin_round);
+    if let Some(traced) = &mut source.traced {
+        traced.begin_round();
+    }
     let (entries, plan) = scan_all(source, kind, progress)?;
     if let Some(traced) = &mut source.traced {
         traced.index(&entries);
