@@ -132,7 +132,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let router = api::timed(router, backend.requests.clone());
     let stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    servers.spawn(erase(serve_kubernetes(&config, commit, backend, (swarm.clone(), services.clone()), stop.clone())));
+    servers.spawn(erase(serve_kubernetes(&config, commit, backend, swarm.clone(), services.clone(), stop.clone())));
     let engine = (services.engine.clone(), stop.clone());
     servers.spawn(erase(async move {
         engine.0.run(engine.1).await;
@@ -219,7 +219,8 @@ fn serve_kubernetes(
     config: &Config,
     commit: &str,
     backend: Backend,
-    (swarm, services): (Arc<NodeSwarm>, Arc<NodeServices>),
+    swarm: Arc<NodeSwarm>,
+    services: Arc<NodeServices>,
     stop: CancellationToken,
 ) -> impl Future<Output = std::io::Result<()>> + use<> {
     let api = kubernetes::Api::new(backend, env!("CARGO_PKG_VERSION"), commit);

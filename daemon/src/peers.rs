@@ -39,8 +39,9 @@ use crate::node::NodeServices;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// Between HTTP/2 pings, and for their answers.
-const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(10));
+/// Between HTTP/2 pings.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections of other nodes. One that is refused asks a manager.
 const CONNECTIONS: usize = 256;
 
@@ -97,7 +98,7 @@ pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, inlet: Inlet
                 }
             };
             tokio::select! {
-                () = accept(&listener, (&tls, &inlet), &services, &connections, &stop) => {}
+                () = accept(&listener, &tls, &inlet, &services, &connections, &stop) => {}
                 () = moved => {}
                 () = stop.cancelled() => {}
             }
@@ -118,7 +119,8 @@ fn address(network: &NodeNetwork) -> Option<SocketAddr> {
 
 async fn accept(
     listener: &TcpListener,
-    (tls, inlet): (&TlsAcceptor, &Inlet),
+    tls: &TlsAcceptor,
+    inlet: &Inlet,
     services: &Arc<NodeServices>,
     connections: &TaskTracker,
     stop: &CancellationToken,
@@ -169,6 +171,6 @@ async fn connection(
         .add_service(TransfersServer::new(volumes::server::Service { copies: services.copies.clone(), caller }));
     let service = TowerToHyperService::new(routes.prepare());
     let mut http = http2::Builder::new(TokioExecutor::new());
-    http.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE.0).keep_alive_timeout(KEEPALIVE.1);
+    http.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     http.serve_connection(TokioIo::new(stream), service).await.map_err(|error| error.to_string())
 }

@@ -91,7 +91,7 @@ impl Builds {
     /// # Errors
     /// When a file cannot be removed.
     pub fn forget_layers(&self, layers: &std::collections::BTreeSet<skep_proto::digest::Digest>) -> io::Result<()> {
-        let entries = self.0.cache.list().into_iter().map(|(entry, ..)| entry);
+        let entries = self.0.cache.list().into_iter().map(|listed| listed.entry);
         let of_layers = entries.filter(|entry| entry.layer.as_ref().is_some_and(|own| layers.contains(&own.diff_id)));
         let ids: Vec<_> = of_layers.map(|entry| entry.id).into_iter().collect();
         if ids.is_empty() { Ok(()) } else { self.0.cache.prune(&Prune { ids, ..Prune::default() }).map(drop) }
@@ -199,8 +199,8 @@ impl Builder for NodeBuilder {
         let listed = blocking(move || Ok::<_, BuildError>(cache.list())).await?;
         Ok(listed
             .into_iter()
-            .filter(|(entry, ..)| entry.has_content())
-            .map(|(entry, in_use, is_shared)| show(entry, in_use, is_shared))
+            .filter(|listed| listed.entry.has_content())
+            .map(|listed| show(listed.entry, listed.in_use, listed.is_shared))
             .collect())
     }
 

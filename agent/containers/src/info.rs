@@ -49,8 +49,8 @@ impl NodeEngine {
             cpus: facts.cpus,
             memory: facts.memory,
             kernel: uname.release().to_string_lossy().into_owned(),
-            operating_system: os.0,
-            os_version: os.1,
+            operating_system: os.name,
+            os_version: os.version,
             architecture: uname.machine().to_string_lossy().into_owned(),
             root: facts.root.clone(),
             cgroup_version: if unified { "2" } else { "1" }.to_owned(),
@@ -101,13 +101,19 @@ fn entries(folder: &str) -> u64 {
 }
 
 /// `PRETTY_NAME` and `VERSION_ID` (os-release(5)).
-fn os_release(text: &str) -> (String, String) {
+#[derive(Debug, PartialEq, Eq)]
+struct OsRelease {
+    name: String,
+    version: String,
+}
+
+fn os_release(text: &str) -> OsRelease {
     let value = |key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         line.unwrap_or_default().trim().trim_matches(['"', '\'']).to_owned()
     };
     let name = value("PRETTY_NAME");
-    (if name.is_empty() { "Linux".to_owned() } else { name }, value("VERSION_ID"))
+    OsRelease { name: if name.is_empty() { "Linux".to_owned() } else { name }, version: value("VERSION_ID") }
 }
 
 /// The type of the file system that holds `path`, from the text of `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
@@ -139,8 +145,8 @@ mod tests {
     #[test]
     fn os_release_values_lose_their_quotes() {
         let text = "NAME=x\nPRETTY_NAME=\"Debian GNU/Linux 13 (trixie)\"\nVERSION_ID='13'\n";
-        assert_eq!(os_release(text), ("Debian GNU/Linux 13 (trixie)".into(), "13".into()));
-        assert_eq!(os_release(""), ("Linux".into(), String::new()));
+        assert_eq!(os_release(text), OsRelease { name: "Debian GNU/Linux 13 (trixie)".into(), version: "13".into() });
+        assert_eq!(os_release(""), OsRelease { name: "Linux".into(), version: String::new() });
     }
 
     #[tokio::test]

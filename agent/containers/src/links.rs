@@ -67,7 +67,7 @@ impl NodeEngine {
                 let _lock = self.runner.lock(Owner::of(&container.config)).await;
                 let Ok(target) = self.target_of(&container.config, link).await else { continue };
                 let after: Vec<String> = target.hosts().collect();
-                rewrite(&container, (&link.alias, &target.hostname), &after).await;
+                rewrite(&container, &link.alias, &target.hostname, &after).await;
             }
         }
     }
@@ -87,7 +87,7 @@ impl NodeEngine {
         }
         for link in &gone {
             if let Ok(target) = self.runner.containers.inspect(link.container) {
-                rewrite(&container, (alias, &target.process.hostname), &[]).await;
+                rewrite(&container, alias, &target.process.hostname, &[]).await;
             }
         }
         Ok(())
@@ -95,15 +95,15 @@ impl NodeEngine {
 }
 
 /// Replaces the lines of a link. The file is written in place, because it is mounted in the container.
-async fn rewrite(container: &Container, link: (&str, &str), after: &[String]) {
+async fn rewrite(container: &Container, alias: &str, hostname: &str, after: &[String]) {
     let path = &container.etc.hosts;
     let written = async {
         let text = tokio::fs::read_to_string(path).await?;
-        let changed = relink(&text, link, after);
+        let changed = relink(&text, alias, hostname, after);
         if changed == text { Ok(()) } else { tokio::fs::write(path, changed).await }
     };
     if let Err(error) = written.await {
-        tracing::warn!(container.id = %container.config.id, link = link.0, %error,
+        tracing::warn!(container.id = %container.config.id, link = alias, %error,
             "a container's /etc/hosts still has the old address of a linked container");
     }
 }

@@ -56,7 +56,7 @@ impl NodeEngine {
                 self.change_files(&call, move |target| upload.commit(&target, keeps_owners)).await
             }
             FileOperation::SetOwner { uid, gid, is_recursive } => {
-                self.change_files(&call, move |target| target.set_owner((uid, gid), is_recursive)).await
+                self.change_files(&call, move |target| target.set_owner(uid, gid, is_recursive)).await
             }
             FileOperation::Reset { stays_empty } => self.reset_files(&call, stays_empty).await,
         }

@@ -69,8 +69,15 @@ pub async fn serve(socket: UnixListener) -> io::Result<()> {
     }
 }
 
-/// Exchanges the first message, with the listeners. Returns the other side's number and listeners.
-pub async fn greet(stream: UnixStream, number: u32, listeners: &[OwnedFd]) -> io::Result<(Link, u32, Vec<OwnedFd>)> {
+/// A connection after its first message, with the other side's number and listeners.
+pub struct Greeting {
+    pub link: Link,
+    pub number: u32,
+    pub listeners: Vec<OwnedFd>,
+}
+
+/// Exchanges the first message, with the listeners.
+pub async fn greet(stream: UnixStream, number: u32, listeners: &[OwnedFd]) -> io::Result<Greeting> {
     let own: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
     stream.async_io(Interest::WRITABLE, || fds::send(&stream, &number.to_be_bytes(), &own)).await?;
     let mut bytes = [0; 4];
@@ -79,13 +86,13 @@ pub async fn greet(stream: UnixStream, number: u32, listeners: &[OwnedFd]) -> io
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let link = LengthDelimitedCodec::builder().max_frame_length(GatewayRequest::MAX_BYTES).new_framed(stream);
-    Ok((link, u32::from_be_bytes(bytes), received))
+    Ok(Greeting { link, number: u32::from_be_bytes(bytes), listeners: received })
 }
 
 impl Control {
     /// Returns whether the process is to stop.
     async fn follow(&mut self, stream: UnixStream) -> io::Result<bool> {
-        let (mut link, _, offered) = greet(stream, std::process::id(), &self.listeners).await?;
+        let Greeting { mut link, listeners: offered, .. } = greet(stream, std::process::id(), &self.listeners).await?;
         if !self.is_listening {
             self.listeners = offered;
         }

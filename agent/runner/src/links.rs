@@ -86,7 +86,7 @@ fn ranges(ports: &[(Protocol, u16)]) -> impl Iterator<Item = &[(Protocol, u16)]>
 }
 
 /// `/etc/hosts` after the addresses of a linked container changed. Without any, its lines are removed.
-pub fn relink(text: &str, (alias, hostname): (&str, &str), after: &[String]) -> String {
+pub fn relink(text: &str, alias: &str, hostname: &str, after: &[String]) -> String {
     let is_link = |line: &str| {
         let mut names = line.split_whitespace().skip(1);
         names.next() == Some(alias) && names.next() == Some(hostname)
@@ -148,8 +148,9 @@ mod tests {
         assert_eq!(moved.hosts().collect::<Vec<_>>(), ["172.17.0.2 my-db 0123456789ab db"]);
         moved.addresses = vec!["172.17.0.9".parse().unwrap()];
         let after: Vec<String> = moved.hosts().collect();
-        let link = ("my-db", "0123456789ab");
-        assert_eq!(relink(text, link, &after), text.replace("172.17.0.2", "172.17.0.9"));
-        assert_eq!(relink(text, link, &[]), text.replace("172.17.0.2\tmy-db 0123456789ab db\n", ""));
+        let alias = "my-db";
+        let hostname = "0123456789ab";
+        assert_eq!(relink(text, alias, hostname, &after), text.replace("172.17.0.2", "172.17.0.9"));
+        assert_eq!(relink(text, alias, hostname, &[]), text.replace("172.17.0.2\tmy-db 0123456789ab db\n", ""));
     }
 }

@@ -34,7 +34,7 @@ pub async fn resolve(
     for mount in &wanted {
         let one = match mount.kind {
             MountKind::Bind => bind(mount).await,
-            MountKind::Volume => volume(volumes, container, mount, (driver, PodDetails::of(spec).is_some())).await,
+            MountKind::Volume => volume(volumes, container, mount, driver, PodDetails::of(spec).is_some()).await,
             MountKind::Tmpfs => Ok(show(mount, "tmpfs", String::new(), PathBuf::new(), String::new())),
         };
         match one {
@@ -134,7 +134,8 @@ async fn volume(
     volumes: &Volumes,
     container: ContainerId,
     mount: &Mount,
-    (default_driver, is_pod): (&str, bool),
+    default_driver: &str,
+    is_pod: bool,
 ) -> Result<ResolvedMount, RunError> {
     let options = mount.volume.clone().unwrap_or_default();
     if !Path::new(&options.subpath).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {

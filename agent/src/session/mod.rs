@@ -52,7 +52,15 @@ const STABLE: Duration = Duration::from_secs(10);
 /// Limit of simultaneous streams to managers. Further requests are refused.
 const MAX_STREAMS: usize = 512;
 /// Bounds of the heartbeat period that a manager can set.
-const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
+const MIN_HEARTBEAT: Duration = Duration::from_millis(100);
+const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// A manager that has accepted a session.
+struct FoundManager {
+    manager: SocketAddr,
+    link: Link,
+    welcome: Welcome,
+}
 
 /// The state of the session, for other parts of the daemon.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -151,7 +159,7 @@ impl Session {
 
     /// Finds a manager, and serves its session until it ends.
     async fn try_next(&mut self) {
-        let (manager, link, welcome) = self.find().await;
+        let FoundManager { manager, link, welcome } = self.find().await;
         info!(%manager, session = welcome.session, "session opened");
         self.dismissal = None;
         let began = Instant::now();
@@ -162,7 +170,7 @@ impl Session {
         self.after(manager, &ended);
     }
 
-    async fn find(&mut self) -> (SocketAddr, Link, Welcome) {
+    async fn find(&mut self) -> FoundManager {
         let mut dialling = Dialling::default();
         // Nodes that were not known as managers. Their failure says nothing about those.
         let mut candidates = BTreeSet::new();
@@ -186,7 +194,7 @@ impl Session {
             let opening =
                 async { tokio::time::timeout(OPENING, self.open(connected?)).await.unwrap_or(Err(Ended::Silent)) };
             match opening.await {
-                Ok((link, welcome)) => return (manager, link, welcome),
+                Ok((link, welcome)) => return FoundManager { manager, link, welcome },
                 Err(Ended::Transport(_) | Ended::Silent) if candidates.remove(&manager) => {}
                 Err(ended) => {
                     self.after(manager, &ended);
@@ -384,7 +392,7 @@ async fn send_heartbeats(
     clock: Clock,
 ) -> Result<!, Ended> {
     loop {
-        let period = (*periods.borrow_and_update()).clamp(HEARTBEAT.0, HEARTBEAT.1);
+        let period = (*periods.borrow_and_update()).clamp(MIN_HEARTBEAT, MAX_HEARTBEAT);
         send(&to_manager, AgentMessage::Heartbeat { at: clock() }).await?;
         tokio::select! {
             () = tokio::time::sleep(period) => {}

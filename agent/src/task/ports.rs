@@ -16,7 +16,8 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// The pauses between two requests for a page that fails. Each may end up in a log or an error tracker.
-const PAGE_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const MIN_PAGE_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAGE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns when the result is another than `known`. The ports are read again on each probe, since a route may be
 /// corrected during the wait. Without `started_at` there is no time limit.
@@ -46,7 +47,7 @@ pub(super) async fn probe(
             if found == Ports::Open || found != known {
                 return found;
             }
-            tokio::time::sleep((began.elapsed() / 2).clamp(PAGE_PAUSES.0, PAGE_PAUSES.1)).await;
+            tokio::time::sleep((began.elapsed() / 2).clamp(MIN_PAGE_PAUSE, MAX_PAGE_PAUSE)).await;
             continue;
         };
         let waited = before + began.elapsed();

@@ -67,11 +67,18 @@ impl Default for Retry {
     }
 }
 
+struct RetryTimes {
+    /// Before the next attempt.
+    pause: Duration,
+    /// Since the first failure.
+    failing: Duration,
+}
+
 impl Retry {
-    /// Counts a failure. Returns the pause before the next attempt, and the time since the first failure.
-    fn failed(&mut self) -> (Duration, Duration) {
+    /// Counts a failure.
+    fn failed(&mut self) -> RetryTimes {
         let since = *self.since.get_or_insert_with(Instant::now);
-        (self.backoff.next_pause(), since.elapsed())
+        RetryTimes { pause: self.backoff.next_pause(), failing: since.elapsed() }
     }
 }
 
@@ -320,7 +327,7 @@ impl Worker {
 
     /// An operation before or at the start failed: retry it, or report the failure.
     async fn failed(&mut self, error: ExecutorError) {
-        let (pause, failing) = self.retry.failed();
+        let RetryTimes { pause, failing } = self.retry.failed();
         // The failure may come from something that was prepared.
         self.situation.prepared = false;
         // Another node would lack the ConfigMap or Secret too, and a wait for it is no failed attempt of a Job.
@@ -349,7 +356,7 @@ impl Worker {
 
     /// An operation failed that is repeated until it succeeds: wait.
     async fn pause(&mut self, what: &str, error: &ExecutorError) {
-        let (pause, _) = self.retry.failed();
+        let pause = self.retry.failed().pause;
         warn!(task.id = %self.unit.task.id, %error, retry_in_seconds = pause.as_secs_f32(), "{what}");
         tokio::time::sleep(pause).await;
     }
@@ -396,7 +403,7 @@ impl Worker {
     }
 
     async fn cannot_record(&mut self, error: &StateError) {
-        let (pause, _) = self.retry.failed();
+        let pause = self.retry.failed().pause;
         warn!(task.id = %self.unit.task.id, error = %skep_proto::chain(error), "cannot store the task's state on disk");
         tokio::time::sleep(pause).await;
     }

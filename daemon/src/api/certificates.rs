@@ -18,8 +18,14 @@ struct Loaded {
     versions: Vec<Option<Version>>,
 }
 
-/// Tells whether a file has changed: inode, size, and seconds and nanoseconds of its last change.
-type Version = (u64, u64, i64, i64);
+/// Shows whether a file has changed.
+#[derive(PartialEq, Eq)]
+struct Version {
+    inode: u64,
+    size: u64,
+    modified_seconds: i64,
+    modified_nanos: i64,
+}
 
 impl Certificates {
     /// # Errors
@@ -58,7 +64,12 @@ impl Certificates {
 fn versions(files: &ServerFiles) -> Vec<Option<Version>> {
     let version = |path: &Path| {
         let file = std::fs::metadata(path).ok()?;
-        Some((file.ino(), file.size(), file.mtime(), file.mtime_nsec()))
+        Some(Version {
+            inode: file.ino(),
+            size: file.size(),
+            modified_seconds: file.mtime(),
+            modified_nanos: file.mtime_nsec(),
+        })
     };
     let paths = [Some(&files.cert), Some(&files.key), files.ca.as_ref()];
     paths.into_iter().flatten().map(|path| version(path)).collect()

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_agent::gateway::Gateway;
 use skep_backend::gateway::ProcessError;
-use skep_engine::history::History;
+use skep_engine::history::{History, LoadKey};
 use skep_engine::runtime::detached_cgroup;
 use skep_gateway::client::Client;
 use skep_proto::labels::STACK_LABEL;
@@ -73,7 +73,8 @@ impl NodeGateway {
     fn count(&self, usage: &RouteUsage) {
         if let Some(((history, node), service)) = self.history.as_ref().zip(self.orders.services.get(&usage.service)) {
             let stack = service.labels.get(STACK_LABEL).cloned().unwrap_or_default();
-            history.record_requests((node.to_string(), stack, service.name.clone()), &usage.counts);
+            let key = LoadKey { node_id: node.to_string(), stack, service: service.name.clone() };
+            history.record_requests(key, &usage.counts);
         }
     }
 }

@@ -23,22 +23,25 @@ pub struct Flushes {
     running: Option<JoinHandle<Duration>>,
     /// Of the latest flush.
     began: Instant,
-    /// The slow ones up to the last that has ended: their number, and the time of that one.
-    slow: (u32, Duration),
+    /// The slow ones in a row, up to the last that has ended.
+    slow_count: u32,
+    /// How long that one took.
+    last_took: Duration,
 }
 
 impl Flushes {
     pub fn new(root: PathBuf) -> Self {
-        Self { root, running: None, began: Instant::now(), slow: (0, Duration::ZERO) }
+        Self { root, running: None, began: Instant::now(), slow_count: 0, last_took: Duration::ZERO }
     }
 
     /// Never waits for the disk.
     pub async fn check(&mut self) -> Check {
         if let Some(ended) = self.running.take_if(|flush| flush.is_finished()) {
             let took = ended.await.unwrap_or_default();
-            self.slow = (if took < SLOW { 0 } else { self.slow.0.saturating_add(1) }, took);
+            self.slow_count = if took < SLOW { 0 } else { self.slow_count.saturating_add(1) };
+            self.last_took = took;
         }
-        if self.running.is_none() && (self.slow.0 > 0 || self.began.elapsed() >= INTERVAL) {
+        if self.running.is_none() && (self.slow_count > 0 || self.began.elapsed() >= INTERVAL) {
             let root = self.root.clone();
             let began = Instant::now();
             self.began = began;
@@ -46,7 +49,7 @@ impl Flushes {
             let flush = move || flush(&root).map_or(Duration::ZERO, |()| began.elapsed());
             self.running = Some(skep_io::task::spawn_blocking(flush));
         }
-        judge(self.running.as_ref().map(|_| self.began.elapsed()), self.slow)
+        judge(self.running.as_ref().map(|_| self.began.elapsed()), self.slow_count, self.last_took)
     }
 }
 
@@ -56,7 +59,7 @@ fn flush(root: &Path) -> io::Result<()> {
     file.sync_data()
 }
 
-fn judge(running: Option<Duration>, (count, last): (u32, Duration)) -> Check {
+fn judge(running: Option<Duration>, count: u32, last: Duration) -> Check {
     let advice = "see what keeps the disk busy (iostat -x 1), or move skep's data to a faster one";
     match running {
         Some(time) if time >= HUNG => Check::failed(
@@ -80,7 +83,7 @@ mod tests {
     #[test]
     fn a_disk_is_slow_after_several_slow_flushes_and_hung_during_a_very_long_one() {
         let outcomes =
-            [(None, 3), (Some(HUNG / 2), 4), (Some(HUNG), 0)].map(|(running, slow)| judge(running, (slow, SLOW)));
+            [(None, 3), (Some(HUNG / 2), 4), (Some(HUNG), 0)].map(|(running, slow)| judge(running, slow, SLOW));
         assert_eq!(outcomes.map(|check| check.outcome), [Outcome::Ok, Outcome::Warning, Outcome::Failed]);
     }
 

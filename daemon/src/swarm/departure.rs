@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// For tasks and volumes to leave a machine that shuts down. systemd's unit must allow for it.
 const DRAIN: Duration = Duration::from_secs(90);
-/// For the managers to record a shutdown, which may take an election, and a restart.
-const RECORD: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(1));
+/// For the managers to record a shutdown, which may take an election.
+const RECORD_SHUTDOWN: Duration = Duration::from_secs(10);
+const RECORD_RESTART: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Returns when nothing is left to wait for, when the managers cannot do anything, or at the deadline.
@@ -22,7 +23,7 @@ pub async fn announce(departure: Departure, describe: &watch::Sender<NodeDescrip
     describe.send_modify(|description| description.departure = Some(departure));
     let began = Instant::now();
     let mut pending = Vec::new();
-    let mut deadline = began + if departure == Departure::Shutdown { RECORD.0 } else { RECORD.1 };
+    let mut deadline = began + if departure == Departure::Shutdown { RECORD_SHUTDOWN } else { RECORD_RESTART };
     while Instant::now() < deadline {
         sleep(if pending.is_empty() { POLL } else { 5 * POLL }).await;
         let asking = managers.request(|manager| async { VolumesClient::new(manager).depart(DepartRequest {}).await });

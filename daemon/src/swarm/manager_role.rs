@@ -60,7 +60,8 @@ pub struct ManagerRole {
 impl ManagerRole {
     pub fn new(
         root: &Path,
-        (connector, ways): (Connector, Ways),
+        connector: Connector,
+        ways: Ways,
         disk: Disk,
         host: Arc<dyn Host>,
         saved: SavedMembership,

@@ -82,8 +82,7 @@ impl Member {
         let dialer = ManagerDialer { inlet: Inlet::new(saved.advertise), network: detours.clone() };
         let ways = Ways { direct, inlet: dialer.inlet.clone(), tunnel: host.tunnel() };
         let connector = Connector::new(live, Arc::new(dialer));
-        let connections = (connector.clone(), ways);
-        let role = Arc::new(ManagerRole::new(root, connections, disk.clone(), Arc::clone(host), saved));
+        let role = Arc::new(ManagerRole::new(root, connector.clone(), ways, disk.clone(), Arc::clone(host), saved));
         role.resume(new_cluster, unlock).await?;
         // Before the agent starts the stored tasks, whose replacements may run elsewhere.
         if let Some(manager) = role.manager()
@@ -92,7 +91,8 @@ impl Member {
             role.stop().await;
             return Err(Removed { by }.into());
         }
-        let member = Self::around(Arc::clone(&role), root, host, managers, (connector, disk, &detours), joins).await;
+        let access = Access { connector, disk, detours: &detours };
+        let member = Self::around(Arc::clone(&role), root, host, managers, access, joins).await;
         if member.is_err() {
             // The next attempt needs the manager's port and files.
             role.stop().await;
@@ -106,7 +106,7 @@ impl Member {
         root: &Path,
         host: &Arc<dyn Host>,
         managers: &Managers,
-        (connector, disk, detours): (Connector, Disk, &Detours),
+        Access { connector, disk, detours }: Access<'_>,
         joins: bool,
     ) -> anyhow::Result<Self> {
         let identity = connector.live().identity();
@@ -119,7 +119,7 @@ impl Member {
         let stop = CancellationToken::new();
         let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
         let describe = watch::Sender::new(initial);
-        let (agent, mover, (protector, leases)) =
+        let StartedAgent { agent, mover, protector, leases } =
             start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
         let session = agent.status();
         detours.follow(other_managers(identity.node, &agent));
@@ -341,6 +341,21 @@ fn other_managers(own: NodeId, agent: &Agent) -> impl Fn() -> Vec<KnownManager> 
     }
 }
 
+/// How a member reaches other nodes and its stored credentials.
+struct Access<'a> {
+    connector: Connector,
+    disk: Disk,
+    detours: &'a Detours,
+}
+
+/// The running agent, and the workers for volumes, which do not run yet.
+struct StartedAgent {
+    agent: Agent,
+    mover: Mover,
+    protector: Protector,
+    leases: Remembered,
+}
+
 fn start_agent(
     root: &Path,
     host: &dyn Host,
@@ -348,7 +363,7 @@ fn start_agent(
     saved: &SavedMembership,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
-) -> anyhow::Result<(Agent, Mover, (Protector, Remembered))> {
+) -> anyhow::Result<StartedAgent> {
     let node = connector.live().identity().node;
     let facts = describe.borrow().clone();
     let files = Files::default();
@@ -373,7 +388,8 @@ fn start_agent(
     let mover =
         Mover { store: volumes, executor: Arc::clone(&executor), orders: orders.clone(), describe: describe.clone() };
     let leases = Remembered::load(root.join("state").join("leases"), commits);
-    Ok((agent, mover, (Protector { store: copies, leader, executor, orders, describe }, leases)))
+    let protector = Protector { store: copies, leader, executor, orders, describe };
+    Ok(StartedAgent { agent, mover, protector, leases })
 }
 
 /// Reports which root the node's certificate was issued by, each time it is renewed.

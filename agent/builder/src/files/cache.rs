@@ -253,18 +253,18 @@ impl Cache {
         Ok((Folder { path, id, cache: self.clone() }, is_shared))
     }
 
-    /// All records, the latest used first, with whether a build uses them now and whether an image has them. Blocks.
-    pub fn list(&self) -> Vec<(CacheEntry, bool, bool)> {
+    /// All records, the latest used first. Blocks.
+    pub fn list(&self) -> Vec<ListedEntry> {
         let state = self.lock();
-        let mut all: Vec<(CacheEntry, bool, bool)> = state
+        let mut all: Vec<ListedEntry> = state
             .entries
             .values()
             .map(|(entry, _)| {
                 let is_shared = entry.layer.as_ref().is_some_and(|layer| self.0.images.layer_use(layer).1);
-                (entry.clone(), state.in_use.contains_key(&entry.id), is_shared)
+                ListedEntry { entry: entry.clone(), in_use: state.in_use.contains_key(&entry.id), is_shared }
             })
             .collect();
-        all.sort_by_key(|(entry, ..)| std::cmp::Reverse(entry.last_used));
+        all.sort_by_key(|listed| std::cmp::Reverse(listed.entry.last_used));
         all
     }
 
@@ -306,8 +306,8 @@ impl Cache {
         let kinds = vec!["exec.cachemount".to_owned(), "source.local".to_owned()];
         let folders = Prune { keep: MAX_FOLDERS, unused_for: Some(FOLDER_AGE), kinds, ..Prune::default() };
         let old = Prune { all: true, unused_for: Some(MAX_AGE), ..Prune::default() };
-        let marks = self.list().into_iter().filter(|(entry, ..)| !entry.has_content());
-        let ids: Vec<_> = marks.skip(MAX_MARKS).map(|(entry, ..)| entry.id).collect();
+        let marks = self.list().into_iter().filter(|listed| !listed.entry.has_content());
+        let ids: Vec<_> = marks.skip(MAX_MARKS).map(|listed| listed.entry.id).collect();
         let marks = (!ids.is_empty()).then(|| Prune { ids, ..Prune::default() });
         let mut removed = Vec::new();
         for prune in [folders, old, Prune { keep, ..Prune::default() }].into_iter().chain(marks) {
@@ -452,19 +452,28 @@ impl Drop for Folder {
     }
 }
 
+/// A record, with what needs it.
+pub struct ListedEntry {
+    pub entry: CacheEntry,
+    /// A build uses it now.
+    pub in_use: bool,
+    /// An image has its layer.
+    pub is_shared: bool,
+}
+
 /// The ids to remove, in their order: the least recently used first, and each before those that it was built on.
-fn plan(listed: &[(CacheEntry, bool, bool)], prune: &Prune, now: Timestamp, free: u64) -> Vec<String> {
-    let at: HashMap<&str, usize> = listed.iter().enumerate().map(|(at, (entry, ..))| (&entry.id[..], at)).collect();
-    let parent = |of: usize| at.get(&listed[of].0.parent[..]).copied().filter(|parent| *parent != of);
+fn plan(listed: &[ListedEntry], prune: &Prune, now: Timestamp, free: u64) -> Vec<String> {
+    let at: HashMap<&str, usize> = listed.iter().enumerate().map(|(at, one)| (&one.entry.id[..], at)).collect();
+    let parent = |of: usize| at.get(&listed[of].entry.parent[..]).copied().filter(|parent| *parent != of);
     let ancestors = |of: usize| std::iter::successors(parent(of), |next| parent(*next)).take(listed.len());
     let depths: Vec<usize> = (0..listed.len()).map(|of| ancestors(of).count()).collect();
     // A record counts as used when something that was built on it is used.
-    let mut used: Vec<Timestamp> = listed.iter().map(|(entry, ..)| entry.last_used).collect();
+    let mut used: Vec<Timestamp> = listed.iter().map(|one| one.entry.last_used).collect();
     let mut is_kept = vec![false; listed.len()];
     let mut order: Vec<usize> = (0..listed.len()).collect();
     order.sort_by_key(|of| std::cmp::Reverse(depths[*of]));
     for of in &order {
-        let (entry, in_use, is_shared) = &listed[*of];
+        let ListedEntry { entry, in_use, is_shared } = &listed[*of];
         let is_wanted = (prune.ids.is_empty() || prune.ids.iter().any(|id| entry.id.starts_with(id)))
             && (prune.kinds.is_empty() || prune.kinds.contains(&entry.kind));
         let is_old = prune.unused_for.is_none_or(|age| now.since(used[*of]) >= age);
@@ -477,15 +486,15 @@ fn plan(listed: &[(CacheEntry, bool, bool)], prune: &Prune, now: Timestamp, free
     order.retain(|of| !is_kept[*of]);
     order.sort_by_key(|of| (used[*of], std::cmp::Reverse(depths[*of])));
     let selects = |entry: &CacheEntry| prune.kinds.is_empty() || prune.kinds.contains(&entry.kind);
-    let mut total: u64 = listed.iter().filter(|(entry, ..)| selects(entry)).map(|(entry, ..)| entry.size).sum();
+    let mut total: u64 = listed.iter().filter(|one| selects(&one.entry)).map(|one| one.entry.size).sum();
     let mut removed = Vec::new();
     let allowed = prune.allowed(total, free);
     for of in order {
         if allowed.is_some_and(|allowed| total <= allowed) {
             break;
         }
-        total = total.saturating_sub(listed[of].0.size);
-        removed.push(listed[of].0.id.clone());
+        total = total.saturating_sub(listed[of].entry.size);
+        removed.push(listed[of].entry.id.clone());
     }
     removed
 }
@@ -494,7 +503,7 @@ fn plan(listed: &[(CacheEntry, bool, bool)], prune: &Prune, now: Timestamp, free
 mod tests {
     use super::*;
 
-    fn entry(id: &str, parent: &str, last_used: u64, size: u64) -> (CacheEntry, bool, bool) {
+    fn entry(id: &str, parent: &str, last_used: u64, size: u64) -> ListedEntry {
         let entry = CacheEntry {
             format: FORMAT,
             id: id.into(),
@@ -509,7 +518,7 @@ mod tests {
             size,
             unflushed_in: None,
         };
-        (entry, false, false)
+        ListedEntry { entry, in_use: false, is_shared: false }
     }
 
     #[test]
@@ -535,7 +544,7 @@ mod tests {
         assert_eq!(ids(Prune { min_free: 200, keep: 30, ..Prune::default() }), "d");
         assert_eq!(ids(Prune { ids: vec!["b".into()], ..Prune::default() }), "");
         assert_eq!(ids(Prune { ids: vec!["c".into()], ..Prune::default() }), "c");
-        let shared = [entry("a", "", 1, 10), (entry("b", "a", 2, 10).0, false, true)];
+        let shared = [entry("a", "", 1, 10), ListedEntry { is_shared: true, ..entry("b", "a", 2, 10) }];
         assert_eq!(plan(&shared, &Prune::default(), now, 100), Vec::<String>::new());
         assert_eq!(plan(&shared, &Prune { all: true, ..Prune::default() }, now, 100).concat(), "ba");
     }

@@ -11,7 +11,7 @@ use skep_archive::unpack::{Decompressed, Entry, Kind, TarStream};
 use skep_archive::{ArchiveError, Extract, Limits, Node, Packer, extract, open_folder, resolve, write_changes};
 use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::mount_namespace::MountNamespace;
-use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi};
+use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi, Writable};
 use skep_engine::runtime::users::Accounts;
 
 use super::mode::ChangeMode;
@@ -173,7 +173,7 @@ impl Copy<'_> {
         }
         let empty = [mounted.clone()];
         let layers = if layers.is_empty() { &empty[..] } else { layers };
-        let overlay = Overlay { layers, writable: Some((&upper, &kernel)), target: &mounted };
+        let overlay = Overlay { layers, writable: Some(Writable { upper: &upper, work: &kernel }), target: &mounted };
         let (namespace, root) = MountNamespace::create(&mounted, || {
             overlay.mount(OverlayApi::default())?;
             rootfs::hold(&mounted)

@@ -19,7 +19,7 @@ pub struct Checkout {
 /// # Errors
 /// [`GitError`].
 pub async fn branch_head(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<String, GitError> {
-    Ok(find(address, access, work).await?.0)
+    Ok(find(address, access, work).await?.commit)
 }
 
 /// The commits of all branches but the address's own, by their names.
@@ -46,8 +46,14 @@ pub async fn other_branches(
         .collect())
 }
 
-/// The commit and the full name of the branch, or else of the tag with its name, as for `git clone --branch`.
-async fn find(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<(String, String), GitError> {
+/// A branch or a tag of a remote repository.
+struct RemoteReference {
+    commit: String,
+    full_name: String,
+}
+
+/// Finds the branch, or else the tag with its name, as `git clone --branch` does.
+async fn find(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<RemoteReference, GitError> {
     let git = Fetch::new(address, access, work).open(address, work).await?;
     let (names, missing) = match address.reference.strip_prefix("refs/heads/") {
         // `^{}` is the commit of an annotated tag.
@@ -62,7 +68,7 @@ async fn find(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<(
     let entries: Vec<_> = listed.lines().filter_map(|line| line.split_once('\t')).collect();
     let found = names.iter().find_map(|wanted| entries.iter().find(|(_, name)| name == wanted));
     let (commit, name) = found.ok_or(GitError::Invalid(missing))?;
-    Ok(((*commit).to_owned(), name.trim_end_matches("^{}").to_owned()))
+    Ok(RemoteReference { commit: (*commit).to_owned(), full_name: name.trim_end_matches("^{}").to_owned() })
 }
 
 /// Checks the branch out into the empty directory `tree`, with its submodules and without its history.
@@ -75,7 +81,8 @@ pub async fn fetch_branch(
     work: &Path,
     tree: &Path,
 ) -> Result<Checkout, GitError> {
-    let reference = if address.reference.is_empty() { String::new() } else { find(address, access, work).await?.1 };
+    let reference =
+        if address.reference.is_empty() { String::new() } else { find(address, access, work).await?.full_name };
     let address = &GitAddress { reference, ..address.clone() };
     let git = Fetch::new(address, access, work).repository(address, tree, 0).await?;
     let described = git.run(&["log", "-1", "--format=%H%x00%an%x00%s", "HEAD"]).await?;

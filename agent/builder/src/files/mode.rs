@@ -6,8 +6,17 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeMode {
     Exactly(u32),
-    /// (who, operator, permissions), applied in their order.
-    Steps(Vec<(u32, char, String)>),
+    /// Applied in their order.
+    Steps(Vec<Clause>),
+}
+
+/// One clause of a symbolic mode, such as `ug+rw`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Clause {
+    /// The bits of the classes that it names.
+    who: u32,
+    operator: char,
+    permissions: String,
 }
 
 /// Bits of each class of users, with those of set-id and sticky that belong to it.
@@ -37,17 +46,12 @@ impl FromStr for ChangeMode {
             if !permissions.chars().all(|c| "rwxXst".contains(c)) {
                 return Err(wrong());
             }
-            steps.push((
-                who,
-                if sign == "+" {
-                    '+'
-                } else if sign == "-" {
-                    '-'
-                } else {
-                    '='
-                },
-                permissions.to_owned(),
-            ));
+            let operator = match sign {
+                "+" => '+',
+                "-" => '-',
+                _ => '=',
+            };
+            steps.push(Clause { who, operator, permissions: permissions.to_owned() });
         }
         Ok(Self::Steps(steps))
     }
@@ -59,7 +63,7 @@ impl ChangeMode {
             let Self::Exactly(exact) = self else { return mode };
             return *exact;
         };
-        steps.iter().fold(mode & 0o7777, |mode, (who, operator, permissions)| {
+        steps.iter().fold(mode & 0o7777, |mode, Clause { who, operator, permissions }| {
             let bits = permissions.chars().fold(0, |bits, c| {
                 bits | match c {
                     'r' => 0o444,

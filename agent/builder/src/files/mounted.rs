@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use skep_archive::remove::remove_tree;
-use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi, distinct};
+use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi, Writable, distinct};
 
 /// Mounts layers, lowest first, on the node at `dir`, which is made; returns the path of their root. What is written
 /// there is lost with `dir`.
@@ -23,7 +23,8 @@ pub fn mount_layers(layers: &[PathBuf], dir: &Path) -> io::Result<PathBuf> {
     if layers.is_empty() {
         layers.push(empty);
     }
-    Overlay { layers: &layers, writable: Some((&upper, &work)), target: &root }.mount(OverlayApi::default())?;
+    Overlay { layers: &layers, writable: Some(Writable { upper: &upper, work: &work }), target: &root }
+        .mount(OverlayApi::default())?;
     Ok(root)
 }
 

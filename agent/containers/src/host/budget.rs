@@ -11,12 +11,19 @@ use skep_proto::quantity::bytes;
 
 use super::{Resources, largest};
 
-/// Limits of available memory for a warning and for a failure, in percent and in bytes; it must be below both.
-const LITTLE_MEMORY: (u64, u64) = (10, 512 << 20);
-const NO_MEMORY: (u64, u64) = (3, 128 << 20);
+/// A limit of available memory; it must be below both values.
+struct MemoryLimit {
+    percent: u64,
+    bytes: u64,
+}
+
+/// The limits for a warning and for a failure.
+const LITTLE_MEMORY: MemoryLimit = MemoryLimit { percent: 10, bytes: 512 << 20 };
+const NO_MEMORY: MemoryLimit = MemoryLimit { percent: 3, bytes: 128 << 20 };
 
 /// Percent of a limit of processes for a warning and for a failure.
-const MANY_PROCESSES: (u64, u64) = (80, 95);
+const MANY_PROCESSES: u64 = 80;
+const TOO_MANY_PROCESSES: u64 = 95;
 const HOST: &str = "the host and skep";
 const LIMIT: &str = "give the service that grows a limit of memory (mem_limit), or add memory, swap or a node";
 
@@ -38,7 +45,7 @@ pub fn check(used: &BudgetUse, consumers: impl FnOnce() -> Vec<Consumer>, found:
     let may_leak = [as_one, used.processes_of_node]
         .into_iter()
         .chain(used.limited.iter().copied())
-        .any(|all| percent(all) >= MANY_PROCESSES.0);
+        .any(|all| percent(all) >= MANY_PROCESSES);
     let mut check = processes(used, if may_leak { &consumers } else { &[] });
     if check.outcome != Outcome::Ok {
         let ranked = rank(
@@ -63,7 +70,7 @@ fn memory(BudgetUse { memory, memory_limit, reserve, .. }: &BudgetUse) -> Check 
     {
         advice = format!("lower the daemon's --reserved-memory of {}, or {advice}", bytes(*reserved));
     }
-    let below = |(share, bytes): (u64, u64)| available < bytes.min(memory.total / 100 * share);
+    let below = |limit: MemoryLimit| available < limit.bytes.min(memory.total / 100 * limit.percent);
     match (below(NO_MEMORY), below(LITTLE_MEMORY)) {
         (true, _) => Check::failed("memory", text, advice),
         (_, true) => Check::warning("memory", text, advice),
@@ -98,8 +105,8 @@ fn processes(used: &BudgetUse, consumers: &[Consumer]) -> Check {
     let text = format!("{who} {} of {} processes and threads", count.current, count.limit.unwrap_or(0));
     let advice = "if they are zombies, give the service `init: true`; if it needs them, a higher pids_limit";
     match percent(count) {
-        share if share >= MANY_PROCESSES.1 => Check::failed("processes", text, advice),
-        share if share >= MANY_PROCESSES.0 => Check::warning("processes", text, advice),
+        share if share >= TOO_MANY_PROCESSES => Check::failed("processes", text, advice),
+        share if share >= MANY_PROCESSES => Check::warning("processes", text, advice),
         _ => Check::ok("processes", text),
     }
 }

@@ -9,11 +9,16 @@ use skep_proto::quantity;
 use super::Resources;
 use super::disk_users::{DiskUser, Kind};
 
-/// Limits of free space for a warning and for a failure, in percent and in bytes.
-const LOW: (u64, u64) = (10, 2 << 30);
-const TOO_LOW: (u64, u64) = (2, 256 << 20);
-/// Below both of these, in percent and in bytes, a node takes no new tasks.
-const FULL: (u64, u64) = (5, 256 << 20);
+struct FreeSpace {
+    percent: u64,
+    bytes: u64,
+}
+
+/// Limits of free space for a warning and for a failure.
+const LOW: FreeSpace = FreeSpace { percent: 10, bytes: 2 << 30 };
+const TOO_LOW: FreeSpace = FreeSpace { percent: 2, bytes: 256 << 20 };
+/// Below both of these values a node takes no new tasks.
+const FULL: FreeSpace = FreeSpace { percent: 5, bytes: 256 << 20 };
 const FULL_INODES: u64 = 100;
 
 /// `users` returns what is on the disk of a folder; it is called only for one with little room.
@@ -117,7 +122,7 @@ fn is_full(dir: &Path) -> bool {
     rustix::fs::statvfs(dir).is_ok_and(|fs| {
         let free = fs.f_bavail.saturating_mul(fs.f_frsize);
         let whole = fs.f_blocks.saturating_mul(fs.f_frsize);
-        free < FULL.1.min(whole / 100 * FULL.0) || (fs.f_files > 0 && fs.f_favail < FULL_INODES)
+        free < FULL.bytes.min(whole / 100 * FULL.percent) || (fs.f_files > 0 && fs.f_favail < FULL_INODES)
     })
 }
 
@@ -138,7 +143,8 @@ fn storage(root: &Path) -> Vec<Check> {
 fn judge_space(root: &Path, free: u64, whole: u64) -> Check {
     let text = format!("{} of {} are free below {}", quantity::bytes(free), quantity::bytes(whole), root.display());
     let advice = "give the disk more room; a manager whose disk is full soon takes no changes";
-    let below = |(share, bytes): (u64, u64)| free < bytes || (free / 100 < whole / 10_000 * share && free < 50 << 30);
+    let below =
+        |limit: FreeSpace| free < limit.bytes || (free / 100 < whole / 10_000 * limit.percent && free < 50 << 30);
     match (below(TOO_LOW), below(LOW)) {
         (true, _) => Check::failed("storage", text, advice),
         (_, true) => Check::warning("storage", text, advice),
@@ -154,8 +160,8 @@ fn judge_files(root: &Path, free: u64, whole: u64) -> Check {
     let text = format!("{free} of {whole} inodes are free below {}", root.display());
     let advice = "give the disk more room, which adds inodes";
     match free.saturating_mul(100) / whole {
-        share if share < TOO_LOW.0 => Check::failed("inodes", text, advice),
-        share if share < LOW.0 => Check::warning("inodes", text, advice),
+        share if share < TOO_LOW.percent => Check::failed("inodes", text, advice),
+        share if share < LOW.percent => Check::warning("inodes", text, advice),
         _ => Check::ok("inodes", text),
     }
 }

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 const COUNTING: Duration = Duration::from_secs(4);
 /// Entries that are read in one turn.
 const TURN: usize = 256;
-/// A count is repeated after the first time if the disk's use has changed by 1 %, and else after the second.
-const RECOUNT: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(3600));
+/// A count is repeated after this time if the disk's use has changed by 1 %.
+const RECOUNT_CHANGED: Duration = Duration::from_secs(20);
+const RECOUNT_UNCHANGED: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -76,7 +77,7 @@ impl DiskUsers {
             [disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize, disk.f_files.saturating_sub(disk.f_ffree)];
         if let Some(last) = counts.get(dir) {
             let has_changed = last.used.iter().zip(used).any(|(before, now)| before.abs_diff(now) > now / 100);
-            if last.at.elapsed() < if has_changed { RECOUNT.0 } else { RECOUNT.1 } {
+            if last.at.elapsed() < if has_changed { RECOUNT_CHANGED } else { RECOUNT_UNCHANGED } {
                 return last.users.clone();
             }
         }
@@ -95,8 +96,13 @@ impl DiskUsers {
 fn count(folders: &BTreeMap<PathBuf, Kind>, device: u64) -> Vec<DiskUser> {
     let mut walks = BTreeMap::new();
     for (dir, kind) in folders.iter().filter(|(dir, _)| is_on(dir, device)) {
-        let (folders, largest) = Default::default();
-        let new = Walk { user: DiskUser::new(kind.clone()), top: dir.clone(), open: None, folders, largest };
+        let new = Walk {
+            user: DiskUser::new(kind.clone()),
+            top: dir.clone(),
+            open: None,
+            folders: Default::default(),
+            largest: Default::default(),
+        };
         walks.entry(kind).or_insert(new).folders.push_back(dir.clone());
     }
     let began = Instant::now();

@@ -93,10 +93,10 @@ impl Containers {
         entry.forward_log();
         let record = entry.record();
         let last_status = record.state.status;
-        if let Some((watch, pid, at_nanos)) = find_shim(&entry).await {
+        if let Some(FoundShim { watch, pid, started_at_nanos }) = find_shim(&entry).await {
             let mut run_state = entry.run_state.lock().await;
             if record.state.pid != pid {
-                self.record_running(&entry, pid, at_nanos);
+                self.record_running(&entry, pid, started_at_nanos);
             }
             run_state.options.network = record.network.clone();
             match rootfs::hold(&PathBuf::from(format!("/proc/{pid}/root"))) {
@@ -139,12 +139,19 @@ impl Containers {
     }
 }
 
-/// The connection to the shim of a running container, the container's pid, and its start time in nanoseconds.
-async fn find_shim(entry: &Entry) -> Option<(Connection, u32, u64)> {
+/// The shim of a running container.
+struct FoundShim {
+    watch: Connection,
+    /// The container's process, not the shim's.
+    pid: u32,
+    started_at_nanos: u64,
+}
+
+async fn find_shim(entry: &Entry) -> Option<FoundShim> {
     let mut watch = Connection::open(&entry.paths.run()).await.ok()?;
     match watch.ask(Op::Watch(Watch {})).await.ok()? {
         Answer::Status(status) if status.started && status.pid != 0 => {
-            Some((watch, status.pid, status.started_at_nanos))
+            Some(FoundShim { watch, pid: status.pid, started_at_nanos: status.started_at_nanos })
         }
         _ => None,
     }

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use super::first_content;
 use super::record::Record;
 use super::run::Paths;
-use crate::runtime::rootfs::{self, Overlay, OverlayApi};
+use crate::runtime::rootfs::{self, Overlay, OverlayApi, Writable};
 use crate::runtime::subpaths;
 
 /// Fills the container's empty volumes, except those with `no_copy`, and creates the working directory of a plain
@@ -31,7 +31,8 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     let upper = paths.upper();
     let work = paths.work();
     let target = paths.rootfs();
-    Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &target }.mount(OverlayApi::default())?;
+    Overlay { layers: &record.layers, writable: Some(Writable { upper: &upper, work: &work }), target: &target }
+        .mount(OverlayApi::default())?;
     let copied = empty.iter().try_for_each(|mount| {
         let volume = subpaths::open_source(&record.config.spec, mount)?;
         // With the dot, calls that follow no link reach the directory, too.

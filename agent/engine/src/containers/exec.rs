@@ -191,7 +191,7 @@ impl Containers {
         Ok(Exec {
             id: exec.to_owned(),
             args: config.command.clone(),
-            env: spec::process_env(&record.process, tty, &user.home, (&record.linked_env, &extra)),
+            env: spec::process_env(&record.process, tty, &user.home, &record.linked_env, &extra),
             has_default_home: environment::has_default_home(&record.process, &extra),
             dir,
             uid: user.uid,

@@ -16,7 +16,7 @@ use super::record::Record;
 use super::run::{self, Paths};
 use super::shim::Connection;
 use super::stop::KILL_TIMEOUT;
-use super::{ContainerError, Containers, EventKind, NewContainer, WaitCondition, blocking, copy_up};
+use super::{ContainerError, Containers, Departed, EventKind, NewContainer, WaitCondition, blocking, copy_up};
 use crate::log_drivers::with_default;
 use crate::runtime::mounts;
 use crate::runtime::quota;
@@ -307,16 +307,18 @@ impl Containers {
 
     fn note_departure(&self, id: ContainerId, exit_code: i32) {
         let mut index = self.inner.index.write();
-        let expired = index.departed.partition_point(|(_, at, _)| at.elapsed() > REMEMBERED);
+        let expired = index.departed.partition_point(|departed| departed.at.elapsed() > REMEMBERED);
         index.departed.drain(..expired);
-        index.departed.push_back((id, std::time::Instant::now(), exit_code));
+        index.departed.push_back(Departed { id, at: std::time::Instant::now(), exit_code });
     }
 
     /// The exit code of a container that has just removed itself. Clients such as Ansible wait for a container only
     /// after its start, and count on the time that Docker needs for the removal.
     pub fn exit_code_of_departed(&self, id: ContainerId) -> Option<i32> {
         let index = self.inner.index.read();
-        index.departed.iter().find(|(other, at, _)| *other == id && at.elapsed() <= REMEMBERED).map(|(.., code)| *code)
+        let departed =
+            index.departed.iter().find(|departed| departed.id == id && departed.at.elapsed() <= REMEMBERED)?;
+        Some(departed.exit_code)
     }
 
     /// Waits until `condition` holds. The subscription exists when this returns; the future returns exit code and error

@@ -302,8 +302,14 @@ struct Index {
     by_name: HashMap<String, ContainerId>,
     /// The directories of containers whose record could not be read.
     unreadable: Vec<PathBuf>,
-    /// The containers that have just removed themselves, oldest first, each with the time and its exit code.
-    departed: std::collections::VecDeque<(ContainerId, std::time::Instant, i32)>,
+    /// The containers that have just removed themselves, oldest first.
+    departed: std::collections::VecDeque<Departed>,
+}
+
+struct Departed {
+    id: ContainerId,
+    at: std::time::Instant,
+    exit_code: i32,
 }
 
 impl Containers {

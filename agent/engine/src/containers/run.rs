@@ -20,7 +20,7 @@ use crate::runtime::cgroups::Cgroups;
 use crate::runtime::namespaces::Joined;
 use crate::runtime::resources::realtime;
 use crate::runtime::resources::settings::{Kernel, settings};
-use crate::runtime::rootfs::{self, Overlay};
+use crate::runtime::rootfs::{self, Overlay, Writable};
 use crate::runtime::users::Accounts;
 use crate::runtime::{apparmor, cdi, devices, mounts, quota, seccomp, spec, subpaths};
 
@@ -104,7 +104,8 @@ impl Paths {
 /// [`end_files`] cleans up.
 pub fn begin(
     config: &Config,
-    (cgroups, shims): (&Cgroups, &Shims),
+    cgroups: &Cgroups,
+    shims: &Shims,
     record: &Record,
     paths: &Paths,
     joined: &Joined,
@@ -121,7 +122,7 @@ pub fn begin(
     let upper = paths.upper();
     let work = paths.work();
     let is_new = record.state.started_at.is_none() || fs::read_dir(&upper).is_ok_and(|mut all| all.next().is_none());
-    Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &rootfs }
+    Overlay { layers: &record.layers, writable: Some(Writable { upper: &upper, work: &work }), target: &rootfs }
         .mount(config.overlay)
         .map_err(failed("mounting the root file system"))?;
     let root = rootfs::hold(&rootfs).map_err(failed("opening the root file system"))?;
@@ -151,7 +152,7 @@ pub fn begin(
     check_subpaths(&record.config, &mounts)?;
     let given = files::write(&paths.files(), given).map_err(failed("writing secrets and configs"))?;
     let (secret_env, given) = files::split_variables(given);
-    let params = Params { secret_env, ..params(config, (cgroups, shims), record, paths)? };
+    let params = Params { secret_env, ..params(config, cgroups, shims, record, paths)? };
     if !params.runtime.is_empty() {
         subpaths::pin(&record.config.spec, &mut mounts, &paths.subpaths()).map_err(failed("mounting a subpath"))?;
     }
@@ -200,7 +201,8 @@ fn check_subpaths(config: &ContainerConfig, mounts: &[ResolvedMount]) -> Result<
 
 fn params(
     config: &Config,
-    (cgroups, shims): (&Cgroups, &Shims),
+    cgroups: &Cgroups,
+    shims: &Shims,
     record: &Record,
     paths: &Paths,
 ) -> Result<Params, ContainerError> {

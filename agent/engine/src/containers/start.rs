@@ -127,7 +127,7 @@ impl Containers {
             }
             let cgroups = inner.cgroups.below(&record.config.cgroup.parent);
             inner.add_default_limits(&mut record.config);
-            run::begin(&inner.config, (&cgroups, &inner.shims), &record, &paths, &joined, &files)
+            run::begin(&inner.config, &cgroups, &inner.shims, &record, &paths, &joined, &files)
         })
         .await?;
         entry.replace_root(Some(root));

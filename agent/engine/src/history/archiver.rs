@@ -11,7 +11,7 @@ use skep_proto::model::{ContainerId, Timestamp};
 
 use super::catalog::Segment;
 use super::lines::Lines;
-use super::retention::{self, Stored};
+use super::retention::{self, Stored, StoredSegment};
 use super::tail::Tail;
 use super::{History, LiveLog, LiveLogs, LogState, block, nanos};
 
@@ -41,8 +41,8 @@ pub enum Pace {
 pub struct Archiver {
     history: Arc<History>,
     logs: Arc<dyn LiveLogs>,
-    /// The inode and the size of each log's current file when all its lines were archived.
-    drained: BTreeMap<ContainerId, (u64, u64)>,
+    /// Each log's current file when all its lines were archived.
+    drained: BTreeMap<ContainerId, FileState>,
     swept_at: Option<Timestamp>,
 }
 
@@ -91,7 +91,7 @@ impl Archiver {
 
     fn archive(&mut self, log: &LiveLog, now: Timestamp, shortage: &dyn Fn() -> u64) -> io::Result<Pace> {
         // Before the lines are read, so that the next round notices concurrent writes.
-        let current = log.path.metadata().ok().map(|file| (file.ino(), file.len()));
+        let current = log.path.metadata().ok().map(|file| FileState { inode: file.ino(), size: file.len() });
         let is_due = is_due(log, self.drained.get(&log.container).copied(), current);
         if !is_due || !self.history.keeps(&log.origin) || shortage() > 0 {
             return Ok(Pace::Quiet);
@@ -131,7 +131,11 @@ impl Archiver {
                 expired_before: nanos(Timestamp(
                     now.0.saturating_sub(millis(history.keep(service.origin.keep_seconds))),
                 )),
-                segments: service.segments.iter().map(|segment| (segment.size, segment.last)).collect(),
+                segments: service
+                    .segments
+                    .iter()
+                    .map(|segment| StoredSegment { bytes: segment.size, last: segment.last })
+                    .collect(),
             });
             let removed = retention::plan(stored.collect(), history.limits.size, shortage);
             let removed: Vec<String> = removed.into_iter().map(str::to_owned).collect();
@@ -153,14 +157,20 @@ impl Archiver {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FileState {
+    inode: u64,
+    size: u64,
+}
+
 /// Lines wait in a log until they make a good block, or until a rotation or a removal could take them.
-fn is_due(log: &LiveLog, drained: Option<(u64, u64)>, current: Option<(u64, u64)>) -> bool {
+fn is_due(log: &LiveLog, drained: Option<FileState>, current: Option<FileState>) -> bool {
     let enough = if log.max_size == 0 { BLOCK as u64 } else { (BLOCK as u64).min(log.max_size / 4) };
     match (log.state, drained, current) {
         (LogState::Removed, ..) => true,
         (_, _, None) => false,
-        (LogState::Growing, Some((inode, size)), Some(now)) if inode == now.0 && size <= now.1 => {
-            now.1 - size >= enough.max(1)
+        (LogState::Growing, Some(before), Some(now)) if before.inode == now.inode && before.size <= now.size => {
+            now.size - before.size >= enough.max(1)
         }
         _ => drained != current,
     }

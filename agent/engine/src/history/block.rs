@@ -74,7 +74,7 @@ pub fn encode(container: ContainerId, origin: &Origin, lines: &Lines, cursor: Cu
     for size in [origin.len(), text.len(), lines.text.len(), lines.entries.len()] {
         block.put_u32_le(number(size)?);
     }
-    let first = lines.span().unwrap_or_default().0;
+    let first = lines.span().unwrap_or_default().earliest;
     [first, cursor.last, cursor.file, cursor.offset].iter().for_each(|n| block.put_u64_le(*n));
     [&container.0[..], &origin, &index, &text].iter().for_each(|part| block.put_slice(part));
     seal(&mut block);

@@ -26,6 +26,12 @@ pub struct Entry {
     pub is_open: bool,
 }
 
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TimeSpan {
+    pub earliest: u64,
+    pub latest: u64,
+}
+
 impl Lines {
     pub fn push(&mut self, at: u64, is_stderr: bool, bytes: &[u8]) {
         let is_open = !bytes.ends_with(b"\n");
@@ -41,10 +47,9 @@ impl Lines {
         self.text.len() + self.entries.len() * size_of::<Entry>()
     }
 
-    /// The earliest and the latest time.
-    pub fn span(&self) -> Option<(u64, u64)> {
+    pub fn span(&self) -> Option<TimeSpan> {
         let times = || self.entries.iter().map(|entry| entry.at);
-        times().min().zip(times().max())
+        Some(TimeSpan { earliest: times().min()?, latest: times().max()? })
     }
 
     pub fn line(&self, index: usize) -> Line {

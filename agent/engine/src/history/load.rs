@@ -15,8 +15,13 @@ use super::{History, json_lines, number_of, paths_in};
 const DAY: u64 = 86_400;
 const SECOND: u64 = 1_000_000_000;
 
-/// The node's id, the stack and the service.
-pub type Key = (String, String, String);
+/// A service on a node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LoadKey {
+    pub node_id: String,
+    pub stack: String,
+    pub service: String,
+}
 
 /// The sums of the current step.
 #[derive(Default)]
@@ -24,8 +29,8 @@ pub struct Step {
     /// Its beginning, in seconds.
     at: u64,
     samples: u64,
-    sums: BTreeMap<Key, StepLoad>,
-    requests: BTreeMap<Key, Counts>,
+    sums: BTreeMap<LoadKey, StepLoad>,
+    requests: BTreeMap<LoadKey, Counts>,
 }
 
 /// One step.
@@ -45,11 +50,11 @@ struct Stored {
 impl Step {
     fn stored(&self) -> Vec<Stored> {
         let mut nodes = BTreeMap::<&String, Stored>::new();
-        for ((node, stack, service), sum) in &self.sums {
+        for (LoadKey { node_id: node, stack, service }, sum) in &self.sums {
             let StepLoad { cpu, memory, peak_memory } = sum.mean(self.samples);
             nodes.entry(node).or_default().services.push((stack.clone(), service.clone(), cpu, memory, peak_memory));
         }
-        for ((node, stack, service), counts) in &self.requests {
+        for (LoadKey { node_id: node, stack, service }, counts) in &self.requests {
             nodes.entry(node).or_default().requests.push((stack.clone(), service.clone(), counts.clone()));
         }
         nodes.into_iter().map(|(node, stored)| Stored { at: self.at, node_id: node.clone(), ..stored }).collect()
@@ -58,7 +63,7 @@ impl Step {
 
 impl History {
     /// Adds answers of the gateway to the next measurement. It never waits for the disk.
-    pub fn record_requests(&self, key: Key, counts: &Counts) {
+    pub fn record_requests(&self, key: LoadKey, counts: &Counts) {
         if !self.limits.keep.is_zero() && counts.requests() > 0 {
             self.answered.lock().entry(key).or_default().add(counts);
         }
@@ -82,7 +87,8 @@ impl History {
         }
         for (origin, point) in points {
             let load = StepLoad { cpu: point.cpu.into(), memory: point.memory, peak_memory: point.memory };
-            step.sums.entry((origin.node_id, origin.stack, origin.service)).or_default().add(load);
+            let key = LoadKey { node_id: origin.node_id, stack: origin.stack, service: origin.service };
+            step.sums.entry(key).or_default().add(load);
         }
         let path = |stored: &Stored| self.root.join(format!("load/{}.jsonl", stored.at / DAY));
         ended.iter().try_for_each(|stored| json_lines::append(&path(stored), stored).map(drop))
@@ -115,7 +121,8 @@ impl History {
                     .add(StepLoad { cpu, memory, peak_memory });
                 }
             }
-            for (_, service, counts) in stored.requests.into_iter().filter(|one| query.selects_service(&one.0, &one.1))
+            for (_, service, counts) in
+                stored.requests.into_iter().filter(|(stack, service, _)| query.selects_service(stack, service))
             {
                 let series = history.requests.entry(service).or_default();
                 points += usize::from(!series.contains_key(&step_of(stored.at, length)));

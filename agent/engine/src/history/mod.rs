@@ -32,6 +32,7 @@ use tokio::sync::Semaphore;
 pub use self::archiver::{Archiver, Pace};
 use self::catalog::Catalog;
 pub use self::failures::last_lines;
+pub use self::load::LoadKey;
 pub use self::retention::shortage;
 
 /// The folder of this format, below the history's root.
@@ -90,7 +91,7 @@ pub struct History {
     failure_files: Mutex<()>,
     step: Mutex<load::Step>,
     /// The requests since the last measurement.
-    answered: Mutex<BTreeMap<load::Key, Counts>>,
+    answered: Mutex<BTreeMap<LoadKey, Counts>>,
     searches: Arc<Semaphore>,
 }
 

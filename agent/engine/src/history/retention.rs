@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The free space that the archive leaves, in percent of the disk and in bytes; the smaller one counts. A node refuses
 /// tasks only far below it.
-const RESERVE: (u64, u64) = (10, 2 << 30);
+const RESERVE_PERCENT: u64 = 10;
+const MAX_RESERVE_BYTES: u64 = 2 << 30;
 /// A file takes whole blocks of the disk.
 const DISK_BLOCK: u64 = 4096;
 
@@ -16,13 +17,20 @@ pub struct Stored<'a> {
     pub name: &'a str,
     /// Lines before this time have expired.
     pub expired_before: u64,
-    /// Bytes, and the time of the latest line; in the order of writing.
-    pub segments: VecDeque<(u64, u64)>,
+    /// In the order of writing.
+    pub segments: VecDeque<StoredSegment>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct StoredSegment {
+    pub bytes: u64,
+    /// The time of its latest line.
+    pub last: u64,
 }
 
 /// Bytes that must be freed on a disk.
 pub fn shortage(free: u64, whole: u64) -> u64 {
-    RESERVE.1.min(whole / 100 * RESERVE.0).saturating_sub(free)
+    MAX_RESERVE_BYTES.min(whole / 100 * RESERVE_PERCENT).saturating_sub(free)
 }
 
 /// The ids of services, each as often as its oldest segment is to be removed.
@@ -31,12 +39,12 @@ pub fn shortage(free: u64, whole: u64) -> u64 {
 /// `shortage` is freed. Only the oldest ever goes, because the last block of a container has its cursor.
 pub fn plan<'a>(mut services: Vec<Stored<'a>>, cap: u64, shortage: u64) -> Vec<&'a str> {
     let on_disk = |bytes: u64| bytes.next_multiple_of(DISK_BLOCK);
-    let bytes_of = |service: &Stored<'_>| service.segments.iter().map(|(bytes, _)| on_disk(*bytes)).sum::<u64>();
+    let bytes_of = |service: &Stored<'_>| service.segments.iter().map(|segment| on_disk(segment.bytes)).sum::<u64>();
     let limit = cap.min(services.iter().map(bytes_of).sum::<u64>().saturating_sub(shortage));
     let mut removed = Vec::new();
     let mut shares = BTreeMap::<&str, (u64, Vec<&mut Stored<'a>>)>::new();
     for service in &mut services {
-        while service.segments.front().is_some_and(|(_, last)| *last < service.expired_before) {
+        while service.segments.front().is_some_and(|segment| segment.last < service.expired_before) {
             service.segments.pop_front();
             removed.push(service.id);
         }
@@ -47,9 +55,9 @@ pub fn plan<'a>(mut services: Vec<Stored<'a>>, cap: u64, shortage: u64) -> Vec<&
     let mut total: u64 = shares.values().map(|share| share.0).sum();
     while total > limit {
         let Some((used, same_name)) = shares.values_mut().max_by_key(|share| share.0) else { break };
-        let oldest = same_name.iter_mut().filter_map(|service| Some((service.segments.front()?.1, service)));
+        let oldest = same_name.iter_mut().filter_map(|service| Some((service.segments.front()?.last, service)));
         let Some((_, service)) = oldest.min_by_key(|(last, _)| *last) else { break };
-        let freed = service.segments.pop_front().map_or(0, |(bytes, _)| on_disk(bytes));
+        let freed = service.segments.pop_front().map_or(0, |segment| on_disk(segment.bytes));
         *used = *used - freed;
         total = total - freed;
         removed.push(service.id);
@@ -64,7 +72,12 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn service(id: &'static str, times: std::ops::Range<u64>) -> Stored<'static> {
-        Stored { id, name: id, expired_before: 0, segments: times.map(|last| (MIB, last)).collect() }
+        Stored {
+            id,
+            name: id,
+            expired_before: 0,
+            segments: times.map(|last| StoredSegment { bytes: MIB, last }).collect(),
+        }
     }
 
     #[test]

@@ -72,6 +72,6 @@ impl Tail {
     /// The place after `lines`, which were read last.
     pub fn cursor(&self, lines: &Lines) -> Cursor {
         let Position { file, offset, .. } = self.files.position();
-        Cursor { file, offset, last: lines.span().unwrap_or_default().1 }
+        Cursor { file, offset, last: lines.span().unwrap_or_default().latest }
     }
 }

@@ -212,7 +212,7 @@ async fn more_overlapping_blocks_than_fit_in_memory_are_still_sorted() {
     for task in 0..tasks {
         let mut block = lines::Lines::default();
         (0..lines).for_each(|n| block.push(1 + n * tasks + task, false, &[b'x'; 16 << 10]));
-        let cursor = tail::Cursor { last: block.span().unwrap().1, ..Default::default() };
+        let cursor = tail::Cursor { last: block.span().unwrap().latest, ..Default::default() };
         let block = block::encode(ContainerId([0; 32]), &origin("web", 0), &block, cursor).unwrap();
         node.history.with_catalog(&*node.logs, |catalog| catalog.append(&origin("web", 0), &block, |_| false)).unwrap();
     }
@@ -335,7 +335,8 @@ fn requests_are_summed_for_each_step_also_on_a_node_without_tasks() {
     for (seconds, status) in [(0, 200), (10, 503), (300, 200), (600, 200)] {
         let mut counts = skep_proto::model::traffic::Counts::default();
         counts.count(status, Duration::from_millis(20));
-        node.history.record_requests((node_id.clone(), stack.clone(), service.clone()), &counts);
+        let key = super::LoadKey { node_id: node_id.clone(), stack: stack.clone(), service: service.clone() };
+        node.history.record_requests(key, &counts);
         node.history.record_load(Timestamp(seconds * 1000), Vec::new()).unwrap();
     }
     node.restart();

@@ -14,7 +14,7 @@ use skep_proto::reference::Reference;
 use super::catalog::{ImageRecord, StoredImage};
 use super::document::{Descriptor, NewHistory, NewImage, NewRootfs, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::platform::Platform;
 use super::{Images, lease::Lease};
 
@@ -112,7 +112,7 @@ impl Images {
         };
         let document = serde_json::to_string(&document).expect("a configuration is JSON");
         let layers = vec![Descriptor::new(OCI_LAYER, blob, size)];
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs: vec![blob], document })
     }
 }

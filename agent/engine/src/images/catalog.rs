@@ -359,8 +359,14 @@ fn prepare(database: &Database) -> Result<u64, redb::Error> {
     Ok(format)
 }
 
-/// Records of images, names with ids, and tags with times.
-type Tables = (Vec<Vec<u8>>, Vec<(String, String)>, Vec<(String, u64)>);
+/// The content of the database.
+struct Tables {
+    images: Vec<Vec<u8>>,
+    /// Names with ids.
+    names: Vec<(String, String)>,
+    /// Tags with times.
+    tagged: Vec<(String, u64)>,
+}
 
 fn load(database: &Database, path: &Path) -> Result<State, ImageError> {
     let unreadable = |source: StorageError| ImageError::Storage { context: format!("read {}", path.display()), source };
@@ -379,9 +385,9 @@ fn load(database: &Database, path: &Path) -> Result<State, ImageError> {
             .iter()?
             .map(|entry| entry.map(|(name, at)| (name.value().to_owned(), at.value())))
             .collect::<Result<_, redb::StorageError>>()?;
-        Ok((images, names, tagged))
+        Ok(Tables { images, names, tagged })
     };
-    let (images, names, tagged) = read().map_err(|e| unreadable(e.into()))?;
+    let Tables { images, names, tagged } = read().map_err(|e| unreadable(e.into()))?;
     let mut state = State::default();
     for record in images {
         let record: ImageRecord = serde_json::from_slice(&record).map_err(|e| unreadable(e.into()))?;

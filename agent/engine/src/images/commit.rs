@@ -17,7 +17,7 @@ use super::archive::archive_error;
 use super::catalog::StoredImage;
 use super::document::{Descriptor, Document, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::lease::Lease;
 
 const CONTEXT: &str = "cannot write the layer";
@@ -170,7 +170,7 @@ impl Images {
             made["author"] = commit.author.as_str().into();
         }
         let document = made.to_string();
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs, document })
     }
 }

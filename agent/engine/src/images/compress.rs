@@ -18,6 +18,7 @@ use super::archive::archive_error;
 use super::catalog::{ImageRecord, StoredImage};
 use super::document::{Descriptor, Document, OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
 use super::error::{ImageError, blocking};
+use super::install::WrittenManifest;
 use super::lease::Lease;
 
 /// Bytes read at once.
@@ -73,7 +74,7 @@ impl Images {
             return Ok(image.clone());
         }
         let blobs = layers.iter().map(|layer| layer.digest).collect();
-        let (id, manifest) =
+        let WrittenManifest { id, manifest } =
             self.write_annotated(lease, image.record.document.as_bytes(), layers, before.annotations)?;
         let record = ImageRecord { manifest, blobs, index: None, ..image.record.clone() };
         let stored = Arc::new(StoredImage::new(record)?);

@@ -12,7 +12,7 @@ use super::Images;
 use super::archive::{archive_error, with_reader};
 use super::document::{Descriptor, NewHistory, NewImage, NewRootfs, OCI_LAYER, RawConfig};
 use super::error::ImageError;
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::instructions::apply_changes;
 use super::lease::Lease;
 use super::load::copy;
@@ -90,7 +90,7 @@ impl Images {
         };
         let document = serde_json::to_string(&document).expect("a configuration is JSON");
         let layers = vec![Descriptor::new(OCI_LAYER, diff_id, size)];
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs: vec![diff_id], document })
     }
 }

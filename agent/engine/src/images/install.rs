@@ -144,7 +144,7 @@ impl Images {
         lease: &Lease,
         document: &[u8],
         layers: Vec<Descriptor>,
-    ) -> Result<(Digest, Digest), ImageError> {
+    ) -> Result<WrittenManifest, ImageError> {
         self.write_annotated(lease, document, layers, BTreeMap::new())
     }
 
@@ -154,7 +154,7 @@ impl Images {
         document: &[u8],
         layers: Vec<Descriptor>,
         annotations: BTreeMap<String, String>,
-    ) -> Result<(Digest, Digest), ImageError> {
+    ) -> Result<WrittenManifest, ImageError> {
         let id = self.0.content.put(document, lease)?;
         let manifest = Manifest {
             schema_version: 2,
@@ -164,8 +164,14 @@ impl Images {
             annotations,
         };
         let text = serde_json::to_vec(&manifest).expect("a manifest is JSON");
-        Ok((id, self.0.content.put(&text, lease)?))
+        Ok(WrittenManifest { id, manifest: self.0.content.put(&text, lease)? })
     }
+}
+
+/// The digests of an image's configuration, which is its id, and of its manifest.
+pub(super) struct WrittenManifest {
+    pub id: Digest,
+    pub manifest: Digest,
 }
 
 /// Reports the number of bytes of each read.

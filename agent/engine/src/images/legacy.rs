@@ -9,7 +9,7 @@ use skep_proto::digest::Digest;
 use super::Images;
 use super::document::{Descriptor, OCI_LAYER};
 use super::error::ImageError;
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::lease::Lease;
 use super::load::{ArchiveImage, Files, tagged};
 use super::platform::Platform;
@@ -78,7 +78,7 @@ impl Images {
         document.insert("rootfs".into(), json!({"type": "layers", "diff_ids": blobs}));
         document.insert("history".into(), chain.iter().map(|step| step.history.clone()).collect());
         let document = Value::Object(document).to_string();
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs, document })
     }
 

@@ -18,7 +18,7 @@ use super::archive::{archive_error, with_reader};
 use super::content::MAX_DOCUMENT;
 use super::document::{Descriptor, Document, ImageDocument, Index, Manifest};
 use super::error::ImageError;
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::lease::Lease;
 use super::platform::{Platform, choose};
 
@@ -233,14 +233,14 @@ impl Images {
         }
         let blobs: Vec<Digest> = layers.iter().map(|layer| layer.digest).collect();
         let original = manifests.get(&Digest::of(document.as_bytes()));
-        let (id, manifest) = match original.filter(|(_, m)| m.layers.iter().map(|l| l.digest).eq(blobs.iter().copied()))
-        {
-            Some((digest, _)) => {
-                self.document(files, *digest, lease)?;
-                (self.0.content.put(document.as_bytes(), lease)?, *digest)
-            }
-            None => self.write_manifest(lease, document.as_bytes(), layers)?,
-        };
+        let WrittenManifest { id, manifest } =
+            match original.filter(|(_, m)| m.layers.iter().map(|l| l.digest).eq(blobs.iter().copied())) {
+                Some((digest, _)) => {
+                    self.document(files, *digest, lease)?;
+                    WrittenManifest { id: self.0.content.put(document.as_bytes(), lease)?, manifest: *digest }
+                }
+                None => self.write_manifest(lease, document.as_bytes(), layers)?,
+            };
         let names = listed.repo_tags.unwrap_or_default().iter().map(|name| tagged(name)).collect::<Result<_, _>>()?;
         Ok(ArchiveImage { pending: PendingImage { id, manifest, index: None, blobs, document }, names })
     }

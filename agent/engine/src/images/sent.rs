@@ -21,7 +21,7 @@ use skep_proto::reference::Reference;
 use super::catalog::StoredImage;
 use super::document::{Descriptor, OCI_LAYER};
 use super::error::{ImageError, blocking};
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::{Draft, ImageLayer, ImageRef, Images, Platform};
 
 /// Has the repository for which the image was made. Nodes fetch a digest under any name, so the name proves nothing.
@@ -170,7 +170,7 @@ impl Images {
             let describe =
                 |layer: &ImageLayer| (layer.blob, Descriptor::new(&layer.media_type, layer.blob, layer.size));
             let (blobs, layers) = draft.layers.iter().map(describe).unzip();
-            let (id, manifest) = images.write_manifest(&held, document.as_bytes(), layers)?;
+            let WrittenManifest { id, manifest } = images.write_manifest(&held, document.as_bytes(), layers)?;
             Ok::<_, ImageError>(PendingImage { id, manifest, index: None, blobs, document })
         });
         let pending = pending.await?;

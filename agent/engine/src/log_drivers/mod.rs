@@ -30,7 +30,7 @@ mod tls;
 pub use self::attributes::Subject;
 pub use self::error::OptionError;
 pub use self::forwarder::{Forwarder, Phase};
-pub use self::options::{DEFAULT_LOG, LogFiles, Settings, with_default};
+pub use self::options::{DEFAULT_LOG, LogFiles, LogLimits, Settings, with_default};
 pub use self::receiver::{Receiver, check};
 
 /// The drivers that [`Settings::read`] knows, besides `none`.

@@ -11,11 +11,17 @@ use super::error::OptionError;
 use super::receiver::Receiver;
 use super::{fluentd, gelf, syslog};
 
-/// Default log limits: bytes before rotation, and number of files.
-pub const DEFAULT_LOG: (u64, u32) = (10 << 20, 3);
+#[derive(Debug, Clone, Copy)]
+pub struct LogLimits {
+    /// Bytes before rotation.
+    pub max_size: u64,
+    pub max_files: u32,
+}
+
+pub const DEFAULT_LOG: LogLimits = LogLimits { max_size: 10 << 20, max_files: 3 };
 
 /// Docker's default limits of the driver `local`, and of the local copy for drivers that send lines elsewhere.
-const LOCAL_LOG: (u64, u32) = (20 << 20, 5);
+const LOCAL_LOG: LogLimits = LogLimits { max_size: 20 << 20, max_files: 5 };
 
 /// Docker's drivers that skep does not have.
 const MISSING: [&str; 4] = ["awslogs", "etwlogs", "gcplogs", "splunk"];
@@ -123,16 +129,16 @@ fn mode(options: &mut Options<'_>) -> Result<(), OptionError> {
 fn files(
     options: &mut Options<'_>,
     prefix: &str,
-    (max_size, max_files): (u64, u32),
+    defaults: LogLimits,
     compress: bool,
 ) -> Result<LogFiles, OptionError> {
     let name = |option: &str| format!("{prefix}{option}");
     let max_size = match options.text(&name("max-size")) {
         Some("-1") => 0,
         Some(text) => parse_size(text).ok_or_else(|| options.invalid(&name("max-size"), text))?,
-        None => max_size,
+        None => defaults.max_size,
     };
-    let max_files = options.number::<u32>(&name("max-file"))?.unwrap_or(max_files);
+    let max_files = options.number::<u32>(&name("max-file"))?.unwrap_or(defaults.max_files);
     if max_files == 0 {
         return Err(options.invalid(&name("max-file"), "0"));
     }
@@ -208,7 +214,12 @@ mod tests {
     #[test]
     fn limits_are_read_as_in_docker() {
         let default = Settings::read(None).unwrap();
-        let files = LogFiles { max_size: DEFAULT_LOG.0, max_files: DEFAULT_LOG.1, compress: false, keeps_bytes: false };
+        let files = LogFiles {
+            max_size: DEFAULT_LOG.max_size,
+            max_files: DEFAULT_LOG.max_files,
+            compress: false,
+            keeps_bytes: false,
+        };
         assert_eq!(default, Settings { files: Some(files), readable: true, receiver: None });
         assert_eq!(Settings::read(Some(&driver("none", &[("x", "y")]))).unwrap().files, None);
         assert_eq!(files_of("json-file", &[("max-size", "100k"), ("max-file", "5")]), (102_400, 5, false));

@@ -44,7 +44,8 @@ pub fn process_env(
     process: &ResolvedProcess,
     tty: bool,
     home: &str,
-    (linked, extra): (&[String], &[String]),
+    linked: &[String],
+    extra: &[String],
 ) -> Vec<String> {
     let mut own = vec![DEFAULT_PATH.to_owned(), format!("HOSTNAME={}", process.hostname)];
     if tty {
@@ -71,6 +72,6 @@ mod tests {
             ContainerSpec { env: ["HOSTNAME", "HOME=", "A", "A=1"].map(String::from).into(), ..Default::default() };
         let process = ResolvedProcess { env: merge_env(&spec.env, &[]), ..Default::default() };
         let extra: Vec<String> = removed(&spec, &process).cloned().collect();
-        assert_eq!(process_env(&process, false, "/root", (&[], &extra)), [DEFAULT_PATH, "HOME=/root", "A=1"]);
+        assert_eq!(process_env(&process, false, "/root", &[], &extra), [DEFAULT_PATH, "HOME=/root", "A=1"]);
     }
 }

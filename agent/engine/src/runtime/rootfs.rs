@@ -26,10 +26,18 @@ pub enum OverlayApi {
 pub struct Overlay<'a> {
     /// Read-only layers, lowest first; at least one, without `writable` two.
     pub layers: &'a [PathBuf],
-    /// The directory that receives the changes, and an empty one on the same file system for the kernel's use. `None` for
-    /// a read-only overlay.
-    pub writable: Option<(&'a Path, &'a Path)>,
+    /// `None` for a read-only overlay.
+    pub writable: Option<Writable<'a>>,
     pub target: &'a Path,
+}
+
+/// The directories of an overlay that can be written to.
+#[derive(Debug, Clone, Copy)]
+pub struct Writable<'a> {
+    /// Receives the changes.
+    pub upper: &'a Path,
+    /// An empty one on the same file system, for the kernel's use.
+    pub work: &'a Path,
 }
 
 impl Overlay<'_> {
@@ -55,7 +63,7 @@ impl Overlay<'_> {
         for layer in distinct(self.layers).into_iter().rev() {
             fsconfig_set_string(&fs, "lowerdir+", value(layer)?)?;
         }
-        if let Some((upper, work)) = self.writable {
+        if let Some(Writable { upper, work }) = self.writable {
             fsconfig_set_string(&fs, "upperdir", value(upper)?)?;
             fsconfig_set_string(&fs, "workdir", value(work)?)?;
         }
@@ -72,7 +80,7 @@ impl Overlay<'_> {
             lower.push(short(layer, &mut held)?.display().to_string());
         }
         let mut data = format!("lowerdir={}", lower.join(":"));
-        if let Some((upper, work)) = self.writable {
+        if let Some(Writable { upper, work }) = self.writable {
             let upper = short(upper, &mut held)?;
             let work = short(work, &mut held)?;
             data += &format!(",upperdir={},workdir={}", upper.display(), work.display());

@@ -9,10 +9,15 @@ use skep_proto::model::engine::ContainerConfig;
 
 /// Go's and libseccomp's names of this architecture.
 #[cfg(target_arch = "x86_64")]
-const NATIVE: (&str, &str) = ("amd64", "SCMP_ARCH_X86_64");
+const NATIVE: ArchitectureNames = ArchitectureNames { go: "amd64", libseccomp: "SCMP_ARCH_X86_64" };
 /// Go's and libseccomp's names of this architecture.
 #[cfg(target_arch = "aarch64")]
-const NATIVE: (&str, &str) = ("arm64", "SCMP_ARCH_AARCH64");
+const NATIVE: ArchitectureNames = ArchitectureNames { go: "arm64", libseccomp: "SCMP_ARCH_AARCH64" };
+
+struct ArchitectureNames {
+    go: &'static str,
+    libseccomp: &'static str,
+}
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -182,23 +187,23 @@ fn architectures(profile: &Profile) -> Result<Vec<String>, String> {
         ),
         (Some(list), _) if !list.is_empty() => Ok(list.clone()),
         (_, map) => {
-            let native = map.iter().flatten().find(|entry| entry.architecture == NATIVE.1);
+            let native = map.iter().flatten().find(|entry| entry.architecture == NATIVE.libseccomp);
             let others = native.and_then(|entry| entry.sub_architectures.clone()).unwrap_or_default();
-            Ok([NATIVE.1.to_owned()].into_iter().chain(others).collect())
+            Ok([NATIVE.libseccomp.to_owned()].into_iter().chain(others).collect())
         }
     }
 }
 
 /// Whether one of the conditions holds.
 fn excludes(filter: &Filter, capabilities: &[String], kernel: (u32, u32)) -> Result<bool, String> {
-    let is_native = filter.arches.iter().flatten().any(|arch| arch == NATIVE.0);
+    let is_native = filter.arches.iter().flatten().any(|arch| arch == NATIVE.go);
     let has_one = filter.caps.iter().flatten().any(|cap| capabilities.contains(cap));
     Ok(is_native || has_one || is_newer(filter, kernel)?.unwrap_or(false))
 }
 
 /// Whether all conditions hold.
 fn includes(filter: &Filter, capabilities: &[String], kernel: (u32, u32)) -> Result<bool, String> {
-    let is_native = filter.arches.as_ref().is_none_or(|all| all.is_empty() || all.iter().any(|arch| arch == NATIVE.0));
+    let is_native = filter.arches.as_ref().is_none_or(|all| all.is_empty() || all.iter().any(|arch| arch == NATIVE.go));
     let has_all = filter.caps.iter().flatten().all(|cap| capabilities.contains(cap));
     Ok(is_native && has_all && is_newer(filter, kernel)?.unwrap_or(true))
 }
@@ -248,11 +253,10 @@ mod tests {
     #[test]
     fn the_architectures_are_those_of_this_machine() {
         let of = |profile: Value| translate(&profile.to_string(), &[], (6, 1)).map(|p| p["architectures"].clone());
-        let map =
-            json!([{"architecture": "SCMP_ARCH_S390X"}, {"architecture": NATIVE.1, "subArchitectures": ["A", "B"]}]);
+        let map = json!([{"architecture": "SCMP_ARCH_S390X"}, {"architecture": NATIVE.libseccomp, "subArchitectures": ["A", "B"]}]);
         let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "archMap": map});
-        assert_eq!(of(profile.clone()).unwrap(), json!([NATIVE.1, "A", "B"]));
-        assert_eq!(of(json!({"defaultAction": "SCMP_ACT_ALLOW"})).unwrap(), json!([NATIVE.1]));
+        assert_eq!(of(profile.clone()).unwrap(), json!([NATIVE.libseccomp, "A", "B"]));
+        assert_eq!(of(json!({"defaultAction": "SCMP_ACT_ALLOW"})).unwrap(), json!([NATIVE.libseccomp]));
         let mut both = profile;
         both["architectures"] = json!(["C"]);
         assert!(of(both).is_err());

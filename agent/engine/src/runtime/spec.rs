@@ -229,10 +229,10 @@ pub fn oci_spec(input: &Input<'_>) -> Result<Value, SpecError> {
     let init: &[&str] = if input.init.is_some() { &[INIT, "--"] } else { &[] };
     let own = std::iter::once(&process.path).chain(&process.args).map(String::as_str);
     let args: Vec<&str> = init.iter().copied().chain(own).collect();
-    let (masked, readonly) = closed_paths(config, input.hidden);
+    let ClosedPaths { masked, readonly } = closed_paths(config, input.hidden);
     let isolation = &config.isolation;
     let extra: Vec<String> = removed(spec, process).chain(input.device_env).cloned().collect();
-    let mut env = process_env(process, spec.tty, &user.home, (input.linked_env, &extra));
+    let mut env = process_env(process, spec.tty, &user.home, input.linked_env, &extra);
     if has_default_home(process, &extra) {
         env.retain(|entry| !entry.starts_with("HOME="));
     }
@@ -274,20 +274,25 @@ pub fn oci_spec(input: &Input<'_>) -> Result<Value, SpecError> {
     Ok(oci)
 }
 
-/// The masked and the read-only paths. `hidden` are masked in addition to the default ones.
-fn closed_paths<'a>(config: &'a ContainerConfig, hidden: &'a [String]) -> (Vec<&'a str>, Vec<&'a str>) {
+struct ClosedPaths<'a> {
+    masked: Vec<&'a str>,
+    readonly: Vec<&'a str>,
+}
+
+/// `hidden` are masked in addition to the default ones.
+fn closed_paths<'a>(config: &'a ContainerConfig, hidden: &'a [String]) -> ClosedPaths<'a> {
     let isolation = &config.isolation;
     if config.privileged || isolation.system_paths_unconfined {
-        return (Vec::new(), Vec::new());
+        return ClosedPaths { masked: Vec::new(), readonly: Vec::new() };
     }
     let given = |paths: &'a Option<Vec<String>>| -> Option<Vec<&'a str>> {
         paths.as_ref().map(|paths| paths.iter().map(String::as_str).collect())
     };
     let masked = given(&isolation.masked_paths);
-    (
-        masked.unwrap_or_else(|| MASKED_PATHS.into_iter().chain(hidden.iter().map(String::as_str)).collect()),
-        given(&isolation.readonly_paths).unwrap_or_else(|| READONLY_PATHS.to_vec()),
-    )
+    ClosedPaths {
+        masked: masked.unwrap_or_else(|| MASKED_PATHS.into_iter().chain(hidden.iter().map(String::as_str)).collect()),
+        readonly: given(&isolation.readonly_paths).unwrap_or_else(|| READONLY_PATHS.to_vec()),
+    }
 }
 
 /// Only the default and configured devices may be opened. Nodes of any device may be created, as `CAP_MKNOD` is a

@@ -66,10 +66,10 @@ fn variables_come_from_docker_then_the_container_then_the_image() {
     c.spec.env = vec!["B=1".into(), "A=given".into(), "B=2".into()];
     let process = resolve_process(&c, &image()).unwrap();
     assert_eq!(process.env, ["B=2", "A=given", "PATH=/bin"]);
-    let env = process_env(&process, true, "/root", (&[], &["C=exec".into()]));
+    let env = process_env(&process, true, "/root", &[], &["C=exec".into()]);
     assert_eq!(env, ["HOSTNAME=abababababab", "TERM=xterm", "HOME=/root", "C=exec", "B=2", "A=given", "PATH=/bin"]);
     let linked = ["DB_PORT=tcp://1.2.3.4:5".into(), "A=linked".into()];
-    let env = process_env(&process, false, "/", (&linked, &[]));
+    let env = process_env(&process, false, "/", &linked, &[]);
     assert_eq!(env, ["HOSTNAME=abababababab", "HOME=/", &linked[0], "B=2", "A=given", "PATH=/bin"]);
 }
 

@@ -18,7 +18,7 @@ use skep_archive::remove::remove_tree;
 use skep_proto::digest::Digest;
 
 use super::disk::Disk;
-use crate::runtime::rootfs::{Overlay, OverlayApi};
+use crate::runtime::rootfs::{Overlay, OverlayApi, Writable};
 
 const USERS: &str = "users";
 const LAYERS: &str = "layers";
@@ -55,7 +55,8 @@ impl Trees {
         let work = own.join("work");
         [&own, &upper, &work].into_iter().try_for_each(|folder| make_empty(folder))?;
         fs::hard_link(tree.join(USERS), own.join(USERS))?;
-        Overlay { layers: &[root], writable: Some((&upper, &work)), target: volume }.mount(OverlayApi::Newest)
+        Overlay { layers: &[root], writable: Some(Writable { upper: &upper, work: &work }), target: volume }
+            .mount(OverlayApi::Newest)
     }
 
     /// Removes the trees that no volume uses, and that no image can ask for again.

@@ -63,8 +63,8 @@ impl Target {
         ))
     }
 
-    pub fn set_owner(&self, owner: (Option<u32>, Option<u32>), is_recursive: bool) -> Result<(), ArchiveError> {
-        set_owner(&open(&self.0)?, owner, is_recursive)?;
+    pub fn set_owner(&self, uid: Option<u32>, gid: Option<u32>, is_recursive: bool) -> Result<(), ArchiveError> {
+        set_owner(&open(&self.0)?, uid, gid, is_recursive)?;
         Ok(self.flush()?)
     }
 
@@ -127,7 +127,7 @@ fn entry(node: &Node, name: &[u8]) -> io::Result<FileEntry> {
     })
 }
 
-fn set_owner(top: &Node, (uid, gid): (Option<u32>, Option<u32>), is_recursive: bool) -> Result<(), ArchiveError> {
+fn set_owner(top: &Node, uid: Option<u32>, gid: Option<u32>, is_recursive: bool) -> Result<(), ArchiveError> {
     if [uid, gid].contains(&Some(u32::MAX)) {
         return Err(io::Error::other("that number is too large for a user or group").into());
     }

@@ -76,14 +76,13 @@ impl Upload {
             Ok(folder) if folder.is_dir() && !top.is_dir() => (folder, &name[..]),
             _ => (target.parent()?, target.name()),
         };
-        if place((&self.stage, name), (&parent, new_name), keeps_owners)? {
+        if place(&self.stage, name, &parent, new_name, keeps_owners)? {
             let into = below(&parent, new_name)?;
             let mut walk = Walk::new(&top)?;
             check_kinds(&top, &into)?;
             while let Some(node) = walk.next_node()? {
                 let (folder, name) = split(walk.path());
-                if name != STAGE && place((&below(&top, folder)?, name), (&below(&into, folder)?, name), keeps_owners)?
-                {
+                if name != STAGE && place(&below(&top, folder)?, name, &below(&into, folder)?, name, keeps_owners)? {
                     walk.enter(node)?;
                 }
             }
@@ -124,13 +123,11 @@ fn other_kind(path: &[u8]) -> ArchiveError {
 }
 
 /// Takes two folders, each with a name in it. Returns whether both are folders, whose content is still to be merged.
-fn place(
-    (stage, staged): (&Node, &[u8]),
-    (folder, name): (&Node, &[u8]),
-    keeps_owners: bool,
-) -> Result<bool, ArchiveError> {
+fn place(stage: &Node, staged: &[u8], folder: &Node, name: &[u8], keeps_owners: bool) -> Result<bool, ArchiveError> {
     let new = below(stage, staged)?;
-    let owner = |node: &Node| (Some(node.stat().st_uid), Some(node.stat().st_gid));
+    let copy_owner = |from: &Node, to: &Node, is_recursive: bool| {
+        set_owner(to, Some(from.stat().st_uid), Some(from.stat().st_gid), is_recursive)
+    };
     match find(folder, name)? {
         Some(old) if old.is_dir() != new.is_dir() => Err(other_kind(name)),
         Some(old) if old.is_dir() || [old.kind(), new.kind()] == [FileType::RegularFile; 2] => {
@@ -138,13 +135,13 @@ fn place(
                 overwrite(&old, &new)?;
             }
             if keeps_owners {
-                set_owner(&old, owner(&new), false)?;
+                copy_owner(&new, &old, false)?;
             }
             Ok(old.is_dir())
         }
         Some(_) | None => {
             if !keeps_owners {
-                set_owner(&new, owner(folder), true)?;
+                copy_owner(folder, &new, true)?;
             }
             fs::renameat(stage, staged, folder, name).map_err(io::Error::from)?;
             Ok(false)

@@ -199,8 +199,16 @@ impl Inner {
 
     /// Writes the `volume.json` of a copy.
     pub(super) fn describe(&self, dir: &Path, labels: Labels) -> Result<(), VolumeError> {
-        let (options, driver) = Default::default();
-        write_json(&dir.join(METADATA), &Metadata { format: 1, created_at: (self.clock)(), labels, options, driver })
+        write_json(
+            &dir.join(METADATA),
+            &Metadata {
+                format: 1,
+                created_at: (self.clock)(),
+                labels,
+                options: Default::default(),
+                driver: Default::default(),
+            },
+        )
     }
 }
 

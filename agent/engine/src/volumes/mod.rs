@@ -192,21 +192,20 @@ impl Volumes {
             let leases = Leases::read(&root, volumes.keys());
             let seals = Mutex::new(moves::read_seals(&root, volumes.keys()));
             let volumes = Mutex::new(volumes);
-            let (mounting, changed, progress, standbys, pauses, failed) = Default::default();
             Ok(Self(Arc::new(Inner {
                 root,
                 clock,
                 volumes,
-                mounting,
+                mounting: Default::default(),
                 plugins,
                 seals,
                 leases,
-                changed,
-                progress,
-                standbys,
-                failed,
+                changed: Default::default(),
+                progress: Default::default(),
+                standbys: Default::default(),
+                failed: Default::default(),
                 disk_errors: Mutex::default(),
-                pauses,
+                pauses: Default::default(),
             })))
         })
         .await

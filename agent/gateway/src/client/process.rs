@@ -15,7 +15,7 @@ use skep_wire::convert::{decode, encode};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::control::{Link, greet};
+use crate::control::{Greeting, Link, greet};
 
 /// A process that is silent for this long is killed: it would route by an old table.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +37,8 @@ pub struct Process {
 impl Process {
     /// Also returns the listeners that it has.
     pub async fn connect(name: String, stream: UnixStream, listeners: &[OwnedFd]) -> io::Result<(Self, Vec<OwnedFd>)> {
-        let (link, pid, own) = timeout(REPLY_TIMEOUT, greet(stream, 0, listeners)).await??;
+        let Greeting { link, number: pid, listeners: own } =
+            timeout(REPLY_TIMEOUT, greet(stream, 0, listeners)).await??;
         let ports = if own.is_empty() { listeners } else { &own }.iter().filter_map(super::port_of).collect();
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         Ok((Self { name, ports, busy: Vec::new(), pid, link, sent: None, sequence: 0, confirmed: 0 }, own))

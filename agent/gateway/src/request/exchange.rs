@@ -52,7 +52,6 @@ impl Exchange {
     pub fn begin(client: &Arc<Client>) -> Self {
         client.activity.open.fetch_add(1, Relaxed);
         client.activity.progress.fetch_add(1, Relaxed);
-        let (target, is_canary, has_failed, retries, bytes, status, line) = Default::default();
         let client = Arc::clone(client);
         let began = Instant::now();
         let stage = Stage::Local;
@@ -61,16 +60,16 @@ impl Exchange {
         Self {
             client,
             began,
-            target,
+            target: Default::default(),
             stage,
-            is_canary,
-            has_failed,
+            is_canary: Default::default(),
+            has_failed: Default::default(),
             has_grpc_error,
             is_tallied,
-            retries,
-            bytes,
-            status,
-            line,
+            retries: Default::default(),
+            bytes: Default::default(),
+            status: Default::default(),
+            line: Default::default(),
             path: None,
         }
     }

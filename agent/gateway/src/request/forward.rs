@@ -87,11 +87,13 @@ pub async fn send(
         };
         request = match (error.as_mut().and_then(TrySendError::take_message), copy) {
             (Some(unsent), _) if exchange.began.elapsed() < options.hold.max(Duration::from_secs(1)) => unsent,
-            (_, Some(copy)) if may_repeat => {
+            (_, Some((method, uri, headers))) if may_repeat => {
                 exchange.retries = exchange.retries + 1;
                 exchange.has_failed = true;
                 let mut again = Request::new(Upload::default());
-                (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = copy;
+                *again.method_mut() = method;
+                *again.uri_mut() = uri;
+                *again.headers_mut() = headers;
                 again
             }
             _ => return Err(error.and_then(|error| body::cause(&error.into_error())).unwrap_or(LocalResponse::Failed)),

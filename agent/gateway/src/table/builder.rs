@@ -56,8 +56,15 @@ struct Managed {
 
 impl Builder {
     pub fn new(urgent: Arc<Notify>) -> Self {
-        let (services, targets, certificates, owners, withdrawn, touched) = Default::default();
-        Self { urgent, services, targets, certificates, owners, withdrawn, touched }
+        Self {
+            urgent,
+            services: Default::default(),
+            targets: Default::default(),
+            certificates: Default::default(),
+            owners: Default::default(),
+            withdrawn: Default::default(),
+            touched: Default::default(),
+        }
     }
 
     /// On return no request begins on a task that the request has removed.

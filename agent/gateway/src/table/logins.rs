@@ -16,7 +16,13 @@ const MAX_CONNECTIONS: usize = 16;
 
 /// The idle ones, the newest last.
 #[derive(Default)]
-pub struct Logins(Mutex<Vec<(TaskId, Port, Sender)>>);
+pub struct Logins(Mutex<Vec<Login>>);
+
+struct Login {
+    task: TaskId,
+    port: Port,
+    sender: Sender,
+}
 
 /// Whether a request has a credential that signs in its connection.
 pub fn is_login(headers: &HeaderMap) -> bool {
@@ -29,21 +35,21 @@ pub fn is_login(headers: &HeaderMap) -> bool {
 impl Logins {
     /// The tasks to which it has a connection, the newest first.
     pub fn tasks(&self) -> Vec<TaskId> {
-        self.0.lock().iter().rev().map(|(task, ..)| *task).collect()
+        self.0.lock().iter().rev().map(|login| login.task).collect()
     }
 
     pub(super) fn take(&self, task: TaskId, port: Port) -> Option<Sender> {
         let mut idle = self.0.lock();
-        let at = idle.iter().rposition(|(of, own, _)| (*of, *own) == (task, port))?;
-        Some(idle.remove(at).2)
+        let at = idle.iter().rposition(|login| login.task == task && login.port == port)?;
+        Some(idle.remove(at).sender)
     }
 
     pub(super) fn put(&self, task: TaskId, port: Port, sender: Sender) {
         let mut idle = self.0.lock();
-        idle.retain(|(.., other)| !other.is_closed());
+        idle.retain(|login| !login.sender.is_closed());
         if idle.len() == MAX_CONNECTIONS {
             idle.remove(0);
         }
-        idle.push((task, port, sender));
+        idle.push(Login { task, port, sender });
     }
 }

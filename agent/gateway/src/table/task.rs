@@ -60,10 +60,16 @@ pub struct Task {
 #[derive(Default)]
 struct Pool {
     /// The newest is last. One of HTTP/2 stays here while it is used.
-    idle: Vec<(Port, Instant, Sender)>,
+    idle: Vec<IdleConnection>,
     avoid_until: Option<Instant>,
     /// The ports whose server has kept a connection open after an answer.
     keeping: Vec<Port>,
+}
+
+struct IdleConnection {
+    port: Port,
+    since: Instant,
+    sender: Sender,
 }
 
 pub(super) struct Sender {
@@ -98,8 +104,15 @@ pub struct Lease {
 
 impl Task {
     pub fn new(id: TaskId, address: IpAddr, urgent: Arc<Notify>) -> Arc<Self> {
-        let (in_flight, withdrawn, pool) = Default::default();
-        Arc::new(Self { id, address, offered_at: Instant::now(), in_flight, withdrawn, pool, urgent })
+        Arc::new(Self {
+            id,
+            address,
+            offered_at: Instant::now(),
+            in_flight: Default::default(),
+            withdrawn: Default::default(),
+            pool: Default::default(),
+            urgent,
+        })
     }
 
     /// `None` if the task was withdrawn or accepts no connection. Nothing was sent then. If it refuses `port`, it may
@@ -175,30 +188,31 @@ impl Task {
     }
 
     pub fn close_idle(&self) {
-        self.pool.lock().idle.retain(|(_, since, sender)| since.elapsed() < IDLE && !sender.is_closed());
+        self.pool.lock().idle.retain(|idle| idle.since.elapsed() < IDLE && !idle.sender.is_closed());
     }
 
     fn take_idle(&self, port: Port, is_repeatable: bool, now: Instant) -> Option<Sender> {
         let Pool { idle, keeping, .. } = &mut *self.pool.lock();
-        let has_stayed_open = |(of, since, sender): &(Port, Instant, Sender)| {
-            *of == port && now - *since > KEPT_OPEN && !sender.is_closed()
-        };
+        let has_stayed_open =
+            |idle: &IdleConnection| idle.port == port && now - idle.since > KEPT_OPEN && !idle.sender.is_closed();
         if !keeping.contains(&port) && idle.iter().any(has_stayed_open) {
             keeping.push(port);
         }
         let is_kept = keeping.contains(&port);
-        let at = idle.iter().rposition(|(of, since, sender)| {
+        let at = idle.iter().rposition(|IdleConnection { port: of, since, sender }| {
             *of == port
                 && match &sender.http {
                     Http::V1(sender) => sender.is_ready() && (is_repeatable || (is_kept && now - *since < FRESH)),
                     Http::V2(sender, streams) => !sender.is_closed() && streams.has_room(),
                 }
         })?;
-        if let (_, since, Sender { http: Http::V2(shared, streams), is_silent, .. }) = &mut idle[at] {
+        if let IdleConnection { since, sender: Sender { http: Http::V2(shared, streams), is_silent, .. }, .. } =
+            &mut idle[at]
+        {
             *since = now;
             return Some(Sender::new(Http::V2(shared.clone(), streams.clone()), is_silent));
         }
-        Some(idle.remove(at).2)
+        Some(idle.remove(at).sender)
     }
 
     fn put_idle(&self, port: Port, sender: Sender) {
@@ -207,17 +221,17 @@ impl Task {
             return;
         }
         if !keeping.contains(&port) {
-            idle.retain(|(.., other)| !other.is_closed());
+            idle.retain(|other| !other.sender.is_closed());
             if sender.answers > 1 || matches!(sender.http, Http::V2(..)) {
                 keeping.push(port);
-            } else if idle.iter().filter(|(of, ..)| *of == port).count() >= MAX_IDLE_UNPROVEN {
+            } else if idle.iter().filter(|other| other.port == port).count() >= MAX_IDLE_UNPROVEN {
                 return;
             }
         }
         if idle.len() == MAX_IDLE {
             idle.remove(0);
         }
-        idle.push((port, Instant::now(), sender));
+        idle.push(IdleConnection { port, since: Instant::now(), sender });
     }
 
     async fn connect_or_avoid(self: &Arc<Self>, port: Port, earlier: Option<u16>) -> Option<Sender> {
@@ -227,7 +241,7 @@ impl Task {
             Err(_) => AVOID_SILENT,
         };
         let mut pool = self.pool.lock();
-        pool.idle.retain(|(of, ..)| *of != port);
+        pool.idle.retain(|other| other.port != port);
         pool.avoid_until = Some(Instant::now() + avoid);
         None
     }

@@ -25,7 +25,7 @@ pub fn exercise_message(bytes: &[u8]) {
     let mut rng = SmallRng::seed_from_u64(1);
     for transport in [Transport::Udp, Transport::Tcp] {
         if let Some(question) = Question::read(bytes) {
-            question.answer((&order, &zones), transport, &mut rng, &mut Vec::new(), &mut Vec::new());
+            question.answer(&order, &zones, transport, &mut rng, &mut Vec::new(), &mut Vec::new());
         }
         if let Parsed::Request(request) = parse(bytes) {
             decide(&request, &order, &zones, &mut rng);

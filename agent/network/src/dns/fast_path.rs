@@ -94,7 +94,8 @@ impl<'a> Question<'a> {
     /// too many addresses. `buffer` is a buffer for addresses.
     pub fn answer(
         &self,
-        (order, zones): (&[ZoneKey], &Zones),
+        order: &[ZoneKey],
+        zones: &Zones,
         transport: Transport,
         rng: &mut impl Rng,
         buffer: &mut Vec<IpAddr>,

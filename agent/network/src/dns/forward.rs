@@ -53,7 +53,8 @@ impl Forwarder {
         &self,
         request: &Request,
         packet: &[u8],
-        (own, netns): (&[IpAddr], Option<&Path>),
+        own: &[IpAddr],
+        netns: Option<&Path>,
         transport: Transport,
     ) -> Vec<u8> {
         let Ok(_permit) = self.in_flight.try_acquire() else { return request.status(ResponseCode::ServFail) };

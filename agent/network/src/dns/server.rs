@@ -214,9 +214,8 @@ impl Shared {
     fn next(&self, packet: &[u8], transport: Transport, scratch: &mut Scratch<'_>, reply: &mut Vec<u8>) -> Next {
         let settings = self.settings.borrow();
         let zones = self.zones.borrow();
-        let known = (&settings.zones[..], &**zones);
         if let Some(question) = Question::read(packet)
-            && question.answer(known, transport, scratch.rng, &mut scratch.addresses, reply)
+            && question.answer(&settings.zones, &zones, transport, scratch.rng, &mut scratch.addresses, reply)
         {
             return Next::Send;
         }
@@ -246,10 +245,13 @@ impl Shared {
 
     async fn forward(&self, request: &Request, packet: &[u8], transport: Transport) -> Vec<u8> {
         let settings = self.settings.borrow().clone();
-        let own = (&settings.servers[..], settings.netns.as_deref());
-        let Some(target) = &request.alias_of else { return self.forwarder.ask(request, packet, own, transport).await };
+        let own = &settings.servers[..];
+        let netns = settings.netns.as_deref();
+        let Some(target) = &request.alias_of else {
+            return self.forwarder.ask(request, packet, own, netns, transport).await;
+        };
         let Some((other, packet)) = request.about(target) else { return request.status(ResponseCode::ServFail) };
-        request.follow(&other, &self.forwarder.ask(&other, &packet, own, transport).await, transport)
+        request.follow(&other, &self.forwarder.ask(&other, &packet, own, netns, transport).await, transport)
     }
 
     async fn send(&self, reply: &[u8], client: SocketAddrV4) {

@@ -24,9 +24,17 @@ pub struct NodeServers {
 #[derive(Debug, Default)]
 struct Seen {
     checked: Option<Instant>,
-    /// Inode, length, and seconds and nanoseconds of the last change.
-    mark: Option<(u64, u64, i64, i64)>,
+    mark: Option<FileVersion>,
     servers: Arc<[IpAddr]>,
+}
+
+/// Shows whether a file has changed.
+#[derive(Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    size: u64,
+    modified_seconds: i64,
+    modified_nanos: i64,
 }
 
 impl NodeServers {
@@ -41,7 +49,12 @@ impl NodeServers {
         if seen.checked.is_some_and(|checked| now.duration_since(checked) < RECHECK_INTERVAL) {
             return seen.servers.clone();
         }
-        let mark = fs::metadata(&self.path).ok().map(|m| (m.ino(), m.len(), m.mtime(), m.mtime_nsec()));
+        let mark = fs::metadata(&self.path).ok().map(|file| FileVersion {
+            inode: file.ino(),
+            size: file.len(),
+            modified_seconds: file.mtime(),
+            modified_nanos: file.mtime_nsec(),
+        });
         if mark != seen.mark || seen.checked.is_none() {
             let text = fs::read_to_string(&self.path).unwrap_or_default();
             seen.servers = parse(&text).into();

@@ -269,11 +269,11 @@ fn word(bytes: &[u8], at: usize) -> Option<u16> {
 
 /// Parses an IPv4 packet with an ICMP message.
 fn read(packet: &[u8]) -> Option<Received> {
-    let (source, _, message) = ip(packet)?;
+    let IcmpPacket { source, message, .. } = ip(packet)?;
     match (*message.first()?, *message.get(1)?) {
         (REPLY, _) => Some(Received::Reply { from: source.into(), id: word(message, 4)?, sequence: word(message, 6)? }),
         (UNREACHABLE, TOO_BIG) => {
-            let (_, to, ours) = ip(message.get(8..)?)?;
+            let IcmpPacket { destination: to, message: ours, .. } = ip(message.get(8..)?)?;
             let limit = word(message, 6)?;
             (*ours.first()? == REQUEST).then_some(())?;
             Some(Received::TooBig { to: to.into(), id: word(ours, 4)?, sequence: word(ours, 6)?, limit })
@@ -299,14 +299,24 @@ fn read6(message: &[u8], from: Ipv6Addr) -> Option<Received> {
     }
 }
 
-/// Source, destination and payload of an IPv4 packet with ICMP.
-fn ip(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr, &[u8])> {
+struct IcmpPacket<'a> {
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+    message: &'a [u8],
+}
+
+/// Reads the header of an IPv4 packet with ICMP.
+fn ip(packet: &[u8]) -> Option<IcmpPacket<'_>> {
     let first = *packet.first()?;
     if first >> 4 != 4 || *packet.get(9)? != ICMP {
         return None;
     }
     let address = |at: usize| Some(Ipv4Addr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
-    Some((address(12)?, address(16)?, packet.get(usize::from(first & 15) * 4..)?))
+    Some(IcmpPacket {
+        source: address(12)?,
+        destination: address(16)?,
+        message: packet.get(usize::from(first & 15) * 4..)?,
+    })
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ pub struct Features {
     pub nf_tables: Result<(), String>,
     pub vxlan: Result<(), String>,
     pub tun: Result<(), String>,
-    /// Tracked connections and their maximum; `None` if the kernel does not track connections.
-    pub tracked: Option<(u64, u64)>,
+    /// `None` if the kernel does not track connections.
+    pub tracked: Option<Tracked>,
     /// Whether forwarding of IPv4 packets is enabled.
     pub forwards: bool,
     /// Whether forwarding of IPv6 packets is enabled; `None` if the host has no IPv6.
@@ -72,8 +72,15 @@ fn ipv6(seen: &Features) -> Check {
     }
 }
 
-fn tracking(tracked: Option<(u64, u64)>) -> Check {
-    let Some((now, most)) = tracked else {
+/// The number of tracked connections, and its maximum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tracked {
+    pub now: u64,
+    pub most: u64,
+}
+
+fn tracking(tracked: Option<Tracked>) -> Check {
+    let Some(Tracked { now, most }) = tracked else {
         let advice = "published ports and virtual addresses need it: load the module (modprobe nf_conntrack)";
         return Check::failed("conntrack", "the kernel tracks no connections", advice);
     };
@@ -132,7 +139,7 @@ mod tests {
             nf_tables: Ok(()),
             vxlan: Ok(()),
             tun: Ok(()),
-            tracked: Some((10, 1000)),
+            tracked: Some(Tracked { now: 10, most: 1000 }),
             forwards: true,
             forwards6: Some(true),
             wants6: true,
@@ -156,8 +163,14 @@ mod tests {
         assert_eq!(bad(&Features { vxlan: missing(), ..healthy() }), [("VXLAN".into(), Outcome::Failed)]);
         assert_eq!(bad(&Features { tun: missing(), ..healthy() }), [("TUN".into(), Outcome::Failed)]);
         assert_eq!(bad(&Features { tracked: None, ..healthy() }), [("conntrack".into(), Outcome::Failed)]);
-        assert_eq!(bad(&Features { tracked: Some((90, 100)), ..healthy() }), [("conntrack".into(), Outcome::Warning)]);
-        assert_eq!(bad(&Features { tracked: Some((99, 100)), ..healthy() }), [("conntrack".into(), Outcome::Failed)]);
+        assert_eq!(
+            bad(&Features { tracked: Some(Tracked { now: 90, most: 100 }), ..healthy() }),
+            [("conntrack".into(), Outcome::Warning)]
+        );
+        assert_eq!(
+            bad(&Features { tracked: Some(Tracked { now: 99, most: 100 }), ..healthy() }),
+            [("conntrack".into(), Outcome::Failed)]
+        );
         assert_eq!(bad(&Features { forwards: false, ..healthy() }), [("forwarding".into(), Outcome::Failed)]);
         assert_eq!(bad(&Features { forwards6: Some(false), ..healthy() }), [("IPv6".into(), Outcome::Failed)]);
         assert_eq!(bad(&Features { forwards6: Some(false), wants6: false, ..healthy() }), []);

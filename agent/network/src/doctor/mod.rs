@@ -15,6 +15,6 @@ pub use answers::{DnsProbe, Reply, judge as judge_answers};
 pub use drift::{Drift, judge as judge_drift};
 pub use echo::{Echo, EchoRequests};
 pub use families::{Families, judge as judge_families};
-pub use features::{Features, judge as judge_features};
+pub use features::{Features, Tracked, judge as judge_features};
 pub use pairs::{Ipv6Path, Link, PeerProbe, judge as judge_pair};
 pub use ports::{RequiredPort, Socket, judge as judge_port, owners, programs, socket, sockets};

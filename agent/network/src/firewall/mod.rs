@@ -49,13 +49,19 @@ impl Xtables {
 /// The state of our rules in the host's firewalls.
 #[derive(Debug, Default)]
 pub struct Firewalls {
-    /// The last desired rules of each table, and the form in which the table listed them: iptables rewrites rules.
-    settled: BTreeMap<Xtables, (SkepRules, SkepRules)>,
+    settled: BTreeMap<Xtables, Settled>,
     /// The gateway's TCP ports, and those that we have opened in firewalld.
     pub ports: Vec<u16>,
     opened: Vec<u16>,
     /// The last logged failure.
     failure: Option<String>,
+}
+
+/// The last desired rules of a table, and the form in which the table listed them: iptables rewrites rules.
+#[derive(Debug)]
+struct Settled {
+    wanted: SkepRules,
+    shown: SkepRules,
 }
 
 impl Firewalls {
@@ -100,7 +106,7 @@ impl Firewalls {
         ];
         let mut result = Ok(());
         for (table, _) in there.into_iter().filter(|(_, there)| *there) {
-            result = result.and(self.update_xtables(netns, (names, own), table, open));
+            result = result.and(self.update_xtables(netns, names, own, table, open));
         }
         if has(INET, "firewalld") || has(IPV4, "firewalld") {
             for link in std::iter::once(&names.all()).chain(own) {
@@ -129,7 +135,8 @@ impl Firewalls {
     fn update_xtables(
         &mut self,
         netns: &Netns,
-        (names, own): (&LinkNames, &[String]),
+        names: &LinkNames,
+        own: &[String],
         table: Xtables,
         open: bool,
     ) -> Result<(), String> {
@@ -138,7 +145,7 @@ impl Firewalls {
         let wanted = if open { filter.wanted(names, own).with_ports(&self.ports) } else { SkepRules::default() };
         let there = filter.skep_rules();
         let is_settled = match self.settled.get(&table) {
-            Some((before, shown)) => *before == wanted && *shown == there,
+            Some(settled) => settled.wanted == wanted && settled.shown == there,
             None => there == wanted,
         };
         if is_settled {
@@ -152,7 +159,7 @@ impl Firewalls {
             return Ok(());
         }
         tracing::info!(?table, open = !wanted.is_empty(), "updated the rules for containers in the host's firewall");
-        self.settled.insert(table, (wanted, shown));
+        self.settled.insert(table, Settled { wanted, shown });
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ impl Inner {
             && known == (Some(own.index), identity.underlay());
         let result = if is_incremental {
             backends.update(&change);
-            self.apply_diff(&before, &view, (backends, &change)).await
+            self.apply_diff(&before, &view, backends, &change).await
         } else {
             let ingress = self.state().last_known.ingress.clone();
             let last_known = LastKnownCluster {
@@ -87,7 +87,8 @@ impl Inner {
         self: &Arc<Self>,
         before: &Arc<NetworkView>,
         view: &Arc<NetworkView>,
-        (backends, change): (Backends, &Change<'_>),
+        backends: Backends,
+        change: &Change<'_>,
     ) -> Result<(), NetworkError> {
         let (mut vips, mut ingress, known_pods) = {
             let state = self.state();
@@ -95,7 +96,7 @@ impl Inner {
         };
         let mut changed = plan::vip::update(&mut vips, (before, view), &backends, change);
         let mut pods = known_pods.clone();
-        let namespaces = pods.update((before, view), &backends, change);
+        let namespaces = pods.update(before, view, &backends, change);
         changed.extend(pods.update_vips(&known_pods, &namespaces, &mut vips));
         let changed = Arc::new(changed);
         let published = plan::ingress::update(&mut ingress, (before, view), &backends, change);
@@ -453,7 +454,7 @@ impl Inner {
             let mut switch = cell.lock();
             let node = self.state().identity.node;
             if let Some(switch) = switch.as_mut() {
-                result = result.and(switch.update_entries(&change, (before, view), node));
+                result = result.and(switch.update_entries(&change, before, view, node));
             }
         }
         result

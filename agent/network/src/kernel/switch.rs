@@ -363,13 +363,14 @@ impl Switch {
     pub fn update_entries(
         &mut self,
         change: &Change<'_>,
-        views: (&NetworkView, &NetworkView),
+        before: &NetworkView,
+        after: &NetworkView,
         node: Option<NodeId>,
     ) -> Result<(), NetworkError> {
         let local = self.local();
         let local_switch = LocalSwitch { network: self.network, node, local: &local, ipv6: self.carries_ipv6() };
         let end = |peer: &Peer| remote_end(peer, &self.path, self.infra);
-        let (gone, new) = changed_entries(change, views, &local_switch, end);
+        let (gone, new) = changed_entries(change, before, after, &local_switch, end);
         let gone = gone.into_iter().filter(|entry| self.entries.contains(entry)).collect();
         let new = new.into_iter().filter(|entry| !self.entries.contains(entry)).collect();
         self.change_entries(&gone, &new)

@@ -80,7 +80,9 @@ impl ObservedLinks {
 
     /// Whether the node's end of a task link has its addresses and routes.
     fn is_set_up(&self, index: u32, record: &Record, link: &SandboxLink) -> bool {
-        let has_route = |address| self.routes.contains(&(IpNet::from(address), Via::Link(index), MAIN_TABLE));
+        let has_route = |address| {
+            self.routes.contains(&Route { to: IpNet::from(address), via: Via::Link(index), table: MAIN_TABLE })
+        };
         let has_address = |address| self.addresses.contains(&(index, IpNet::from(address)));
         link.addresses().all(has_route)
             && link.gateways().all(has_address)

@@ -22,8 +22,13 @@ const LAST: u32 = 4096;
 /// As [`ABSENT`]; a host without IPv6 has no IPv6 rules either.
 const NO_RULE: &[i32] = &[libc::ENOENT, libc::ESRCH, libc::EAFNOSUPPORT, libc::EOPNOTSUPP];
 
-/// A route of ours: destination, next hop and table.
-pub type Route = (IpNet, Via, u32);
+/// A route of ours.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Route {
+    pub to: IpNet,
+    pub via: Via,
+    pub table: u32,
+}
 
 /// The next hop of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +79,7 @@ impl Requests {
     }
 
     /// Adds an IPv4 route after those with the same destination. The kernel uses the first one.
-    pub fn append_route(&mut self, (to, via, table): Route) -> &mut Self {
+    pub fn append_route(&mut self, Route { to, via, table }: Route) -> &mut Self {
         self.push(RouteNetlinkMessage::NewRoute(route(to, via, table)), NLM_F_CREATE | NLM_F_APPEND, EXISTS)
     }
 

@@ -225,7 +225,7 @@ fn read_route(message: &RouteMessage) -> Option<Route> {
     }
     let link = link?;
     let via = gateway.map_or(Via::Link(link), |gateway| Via::Gateway(gateway, link));
-    Some((IpNet::new(to, message.header.destination_prefix_length).ok()?, via, table))
+    Some(Route { to: IpNet::new(to, message.header.destination_prefix_length).ok()?, via, table })
 }
 
 fn is_of_link(address: IpAddr) -> bool {

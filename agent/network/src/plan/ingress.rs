@@ -161,7 +161,7 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
             }
         }
         let names = maps(is_bound);
-        table.sets.extend([(names.0.to_owned(), ports), (names.1.to_owned(), tasks)]);
+        table.sets.extend([(names.ports.to_owned(), ports), (names.tasks.to_owned(), tasks)]);
     }
 }
 
@@ -169,7 +169,7 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
 pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
     let mut patch = TablePatch::new(ip.family(), name);
     for (port, (before, after)) in changed.iter().filter(|(port, _)| is_of(ip, **port)) {
-        let (ports, tasks) = maps(port.2.is_some());
+        let MapNames { ports, tasks } = maps(port.2.is_some());
         let chain = after.as_deref().and_then(|published| chain(ip, port.2.is_some(), published));
         let goto = chain.as_ref().map(|(name, _)| Value::Verdict(Verdict::Goto(name.clone())));
         patch.element(ports, key(*port), goto);
@@ -189,9 +189,13 @@ pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
     patch
 }
 
-/// The names of the maps of ports and of tasks.
-fn maps(is_bound: bool) -> (&'static str, &'static str) {
-    if is_bound { (BOUND_PORTS, BOUND_TASKS) } else { (PORTS, TASKS) }
+struct MapNames {
+    ports: &'static str,
+    tasks: &'static str,
+}
+
+fn maps(is_bound: bool) -> MapNames {
+    if is_bound { MapNames { ports: BOUND_PORTS, tasks: BOUND_TASKS } } else { MapNames { ports: PORTS, tasks: TASKS } }
 }
 
 fn is_of(ip: Ip, (_, _, address): Port) -> bool {

@@ -18,7 +18,7 @@ use skep_proto::model::service::Protocol;
 
 use super::encryption;
 use super::ingress::{self, Ingress};
-use super::peers::{self, MeshPeers};
+use super::peers::{self, MeshPeers, SetElement};
 use super::senders::{self, MulticastPolicy};
 use crate::config::{
     BRIDGE_GROUP, LOOPBACK_TWIN, LinkNames, MESH_GROUP, MESH_MARK, MESH_MASK, MeshReplies, PORT_GROUP, PUBLISHED_MARK,
@@ -411,7 +411,7 @@ fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
 
 fn add_peers(table: &mut Table, facts: &NodeFacts) {
     let family = table.family;
-    for (set, key, value) in facts.mesh_peers().iter().flat_map(|peer| peer.elements(family)) {
+    for SetElement { set, key, value } in facts.mesh_peers().iter().flat_map(|peer| peer.elements(family)) {
         table.sets.get_mut(set).expect("the caller has added the set").put(key, value);
     }
 }

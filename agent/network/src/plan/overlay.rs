@@ -52,7 +52,8 @@ pub struct LocalSwitch<'a> {
 /// Entries to remove and to add for the changed tasks. The addresses attached on this node must be unchanged.
 pub fn changed_entries(
     change: &Change<'_>,
-    (before, after): (&NetworkView, &NetworkView),
+    before: &NetworkView,
+    after: &NetworkView,
     local_switch: &LocalSwitch<'_>,
     end: impl Fn(&Peer) -> Option<IpAddr>,
 ) -> (BTreeSet<Neighbour>, BTreeSet<Neighbour>) {

@@ -51,6 +51,13 @@ impl MeshPeers<'_> {
     }
 }
 
+/// An element of a set or map in one of the node's tables.
+pub struct SetElement {
+    pub set: &'static str,
+    pub key: Vec<u8>,
+    pub value: Value,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MeshPeer {
     index: u16,
@@ -88,23 +95,26 @@ impl MeshPeer {
         MESH_MARK | u32::from(self.index)
     }
 
-    /// Its elements in the node's table of this family: set, key and value.
-    pub fn elements(self, family: Family) -> Vec<(&'static str, Vec<u8>, Value)> {
+    /// Its elements in the node's table of this family.
+    pub fn elements(self, family: Family) -> Vec<SetElement> {
         let mac = Mac::of_node(self.index).0.to_vec();
         let mark = self.mark().to_ne_bytes().to_vec();
         let address = match family {
-            Family::Netdev => return vec![(NODES, mark, Value::Bytes(mac))],
+            Family::Netdev => return vec![SetElement { set: NODES, key: mark, value: Value::Bytes(mac) }],
             Family::Ipv4 => self.underlay.v4.map(IpAddr::V4),
             Family::Ipv6 => self.underlay.v6.map(IpAddr::V6),
             Family::Bridge => return Vec::new(),
         };
         // Zone 0 is the default zone.
         let zone = self.index.wrapping_add(1).to_ne_bytes().to_vec();
-        let address = address.map(|address| (NODES, octets(address), Value::None));
-        [(MARKS, mac.clone(), Value::Bytes(mark)), (ZONES, mac, Value::Bytes(zone))]
-            .into_iter()
-            .chain(address)
-            .collect()
+        let address = address.map(|address| SetElement { set: NODES, key: octets(address), value: Value::None });
+        [
+            SetElement { set: MARKS, key: mac.clone(), value: Value::Bytes(mark) },
+            SetElement { set: ZONES, key: mac, value: Value::Bytes(zone) },
+        ]
+        .into_iter()
+        .chain(address)
+        .collect()
     }
 }
 
@@ -133,10 +143,10 @@ impl PeerChange {
     pub fn patches(&self, table: &str) -> Vec<TablePatch> {
         let patch = |family| {
             let mut patch = TablePatch::new(family, table);
-            for (set, key, _) in self.gone.iter().flat_map(|peer| peer.elements(family)) {
+            for SetElement { set, key, .. } in self.gone.iter().flat_map(|peer| peer.elements(family)) {
                 patch.element(set, key, None);
             }
-            for (set, key, value) in self.new.iter().flat_map(|peer| peer.elements(family)) {
+            for SetElement { set, key, value } in self.new.iter().flat_map(|peer| peer.elements(family)) {
                 patch.element(set, key, Some(value));
             }
             patch

@@ -134,7 +134,8 @@ pub fn sandbox_tables(vips: &Vips, networks: &BTreeSet<NetworkId>, dns: DnsPorts
 pub fn add_for_pod(
     tables: &mut Vec<Table>,
     isolation: &Isolation,
-    (nodes, shared): (&[IpNet], Option<Ipv4Net>),
+    nodes: &[IpNet],
+    shared: Option<Ipv4Net>,
     dns: DnsPorts,
     ipv6: bool,
 ) {

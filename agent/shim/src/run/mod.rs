@@ -170,7 +170,7 @@ impl Shim {
             (init, Some(ends))
         };
         let Created { pid, terminal, waiting } = match self.params.runtime.is_empty() {
-            true => create::create(&self.dir, (&self.params, &spec), streams, empty_mounts)?,
+            true => create::create(&self.dir, &self.params, &spec, streams, empty_mounts)?,
             false => program::create(&self.dir, &self.params, streams, user)?,
         };
         init.set_pid(pid).map_err(text)?;

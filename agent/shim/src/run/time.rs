@@ -14,7 +14,7 @@ pub fn rfc3339(nanos: u64) -> String {
     let fraction = nanos % 1_000_000_000;
     let days = seconds / 86_400;
     let of_day = seconds % 86_400;
-    let (year, month, day) = civil(days);
+    let Date { year, month, day } = civil(days);
     let h = of_day / 3600;
     let m = of_day / 60 % 60;
     let s = of_day % 60;
@@ -27,8 +27,14 @@ pub fn rfc3339(nanos: u64) -> String {
     text
 }
 
-/// Year, month and day for a number of days since the epoch (Hinnant, "chrono-compatible low-level date algorithms").
-fn civil(days: u64) -> (u64, u64, u64) {
+struct Date {
+    year: u64,
+    month: u64,
+    day: u64,
+}
+
+/// The date for a number of days since the epoch (Hinnant, "chrono-compatible low-level date algorithms").
+fn civil(days: u64) -> Date {
     let z = days + 719_468;
     let era = z / 146_097;
     let of_era = z % 146_097;
@@ -37,7 +43,7 @@ fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = (5 * of_year + 2) / 153;
     let day = of_year - (153 * shifted + 2) / 5 + 1;
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
+    Date { year: year_of_era + era * 400 + u64::from(month <= 2), month, day }
 }
 
 #[cfg(test)]

@@ -83,8 +83,13 @@ fn serve(options: Options) -> io::Result<u8> {
         return Ok(0);
     }
     let http = listen(options.port)?;
-    let (health_override, busy, requests) = Default::default();
-    let server = Arc::new(Server { options, started, health_override, busy, requests });
+    let server = Arc::new(Server {
+        options,
+        started,
+        health_override: Default::default(),
+        busy: Default::default(),
+        requests: Default::default(),
+    });
     let shared = server.clone();
     let options = &server.options;
     spawn("http", move || accept(&http, &shared))?;
@@ -182,8 +187,8 @@ fn serve_connection(stream: TcpStream, mut busy: BusyGuard) -> io::Result<()> {
     let mut connection = Connection::new(stream);
     while let Some(request) = connection.next()? {
         busy.set_busy(true);
-        let (status, kind, body) = answer(&request, peer, &busy.server);
-        connection.answer(&request, status, kind, &body)?;
+        let Reply { status, content_type, body } = answer(&request, peer, &busy.server);
+        connection.answer(&request, status, content_type, &body)?;
         if !request.keep_alive {
             break;
         }
@@ -192,9 +197,19 @@ fn serve_connection(stream: TcpStream, mut busy: BusyGuard) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns status, content type and body.
-fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str, &'static str, String) {
-    const TEXT: &str = "text/plain; charset=utf-8";
+struct Reply {
+    status: &'static str,
+    content_type: &'static str,
+    body: String,
+}
+
+impl Reply {
+    fn text(status: &'static str, body: String) -> Self {
+        Self { status, content_type: "text/plain; charset=utf-8", body }
+    }
+}
+
+fn answer(request: &Request, peer: SocketAddr, server: &Server) -> Reply {
     let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
     let number = |name: &str| query.split('&').find_map(|p| p.strip_prefix(name)).and_then(|n| n.parse().ok());
     match path {
@@ -203,30 +218,32 @@ fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str
                 server.health_override.store(u16::try_from(status).unwrap_or_default(), Ordering::Relaxed);
             }
             match server.health() {
-                200 => ("200 OK", TEXT, "ok\n".to_owned()),
-                _ => ("503 Service Unavailable", TEXT, "unhealthy\n".to_owned()),
+                200 => Reply::text("200 OK", "ok\n".to_owned()),
+                _ => Reply::text("503 Service Unavailable", "unhealthy\n".to_owned()),
             }
         }
-        "/json" => ("200 OK", "application/json", json(request, peer, &server.options)),
+        "/json" => {
+            Reply { status: "200 OK", content_type: "application/json", body: json(request, peer, &server.options) }
+        }
         "/visits" => match server.options.visits.as_deref().map(count_visit) {
-            Some(Ok(number)) => ("200 OK", TEXT, format!("visit {number}\n")),
-            Some(Err(error)) => ("500 Internal Server Error", TEXT, format!("{error}\n")),
-            None => ("404 Not Found", TEXT, "it needs --visits\n".to_owned()),
+            Some(Ok(number)) => Reply::text("200 OK", format!("visit {number}\n")),
+            Some(Err(error)) => Reply::text("500 Internal Server Error", format!("{error}\n")),
+            None => Reply::text("404 Not Found", "it needs --visits\n".to_owned()),
         },
         "/sleep" => {
             std::thread::sleep(Duration::from_millis(number("ms=").unwrap_or(0).min(60_000)));
-            ("200 OK", TEXT, "awake\n".to_owned())
+            Reply::text("200 OK", "awake\n".to_owned())
         }
         "/load" => {
             let wanted = number("ms=").unwrap_or(0);
             let rounds = load(Duration::from_millis(wanted).min(Duration::from_secs(60)));
-            ("200 OK", TEXT, format!("{rounds} rounds in {wanted} ms\n"))
+            Reply::text("200 OK", format!("{rounds} rounds in {wanted} ms\n"))
         }
         "/" if (server.requests.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(server.options.fail_every) => {
-            ("500 Internal Server Error", TEXT, "failed on purpose\n".to_owned())
+            Reply::text("500 Internal Server Error", "failed on purpose\n".to_owned())
         }
-        "/" => ("200 OK", TEXT, text(request, peer, &server.options)),
-        _ => ("404 Not Found", TEXT, "not found\n".to_owned()),
+        "/" => Reply::text("200 OK", text(request, peer, &server.options)),
+        _ => Reply::text("404 Not Found", "not found\n".to_owned()),
     }
 }
 

@@ -43,7 +43,7 @@ impl NodeExecutor {
         let sent = self.files.subscribe().borrow().clone();
         let Some(pod) = PodDetails::of(spec) else { return Ok(()) };
         for (number, folder) in pod.folders.iter().enumerate() {
-            let written = self.write_folder(unit, &sent, (index, spec), (number, folder)).await;
+            let written = self.write_folder(unit, &sent, index, spec, number, folder).await;
             // After a restart of the daemon, or the deletion of a ConfigMap, the files stay as they are.
             let has_run =
                 self.runner.containers.inspect(unit.container_id(index)).is_ok_and(|c| c.state.started_at.is_some());
@@ -64,9 +64,9 @@ impl NodeExecutor {
         let specs = if has_arrived { files::containers(unit, &context).unwrap_or_default() } else { Vec::new() };
         for (index, spec) in specs.iter().enumerate() {
             let all = PodDetails::of(spec).into_iter().flat_map(|pod| pod.folders.iter().enumerate());
-            for folder in all.filter(|(_, folder)| folder.sub_path.is_empty()) {
-                if let Err(error) = self.write_folder(unit, &sent, (index, spec), folder).await {
-                    tracing::debug!(task.id = %unit.task.id, path = folder.1.target, %error, "a folder keeps its files");
+            for (number, folder) in all.filter(|(_, folder)| folder.sub_path.is_empty()) {
+                if let Err(error) = self.write_folder(unit, &sent, index, spec, number, folder).await {
+                    tracing::debug!(task.id = %unit.task.id, path = folder.target, %error, "a folder keeps its files");
                 }
             }
         }
@@ -81,8 +81,10 @@ impl NodeExecutor {
         &self,
         unit: &TaskUnit,
         sent: &Sent,
-        (index, spec): (usize, &ContainerSpec),
-        (number, folder): (usize, &Folder),
+        index: usize,
+        spec: &ContainerSpec,
+        number: usize,
+        folder: &Folder,
     ) -> Result<(), ExecutorError> {
         let Some(pod) = PodDetails::of(spec) else { return Ok(()) };
         let tree = sources(unit, sent).tree(pod, folder)?;

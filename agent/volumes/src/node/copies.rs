@@ -63,22 +63,21 @@ pub struct NodeCopies {
 impl NodeCopies {
     pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>, pending_hooks: PathBuf) -> Self {
         let workers = Workers { peers: volumes.peers.clone() };
-        let (folders, targets, mirrors, standbys, leasing, offers, grants, tracing, recovered) = Default::default();
         Self {
             volumes,
             workers,
             engine,
-            folders,
-            targets,
-            mirrors,
-            standbys,
-            leasing,
-            offers,
-            grants,
-            tracing,
+            folders: Default::default(),
+            targets: Default::default(),
+            mirrors: Default::default(),
+            standbys: Default::default(),
+            leasing: Default::default(),
+            offers: Default::default(),
+            grants: Default::default(),
+            tracing: Default::default(),
             scrubs: Scrubs::default(),
             pending_hooks,
-            recovered,
+            recovered: Default::default(),
         }
     }
 

@@ -104,8 +104,7 @@ impl VolumeStore for NodeVolumes {
 
     async fn offer(&self, name: &str, epoch: u64, to: NodeId) -> Result<Box<dyn Send>, TransferError> {
         let volume = self.exclusively(name, movable).await?;
-        let (sealed, calls) = Default::default();
-        let offer = Arc::new(Offer { volume, epoch, to, sealed, calls });
+        let offer = Arc::new(Offer { volume, epoch, to, sealed: Default::default(), calls: Default::default() });
         let mut offers = self.offers.lock();
         offers.retain(|_, other| other.strong_count() > 0);
         offers.insert(name.to_owned(), Arc::downgrade(&offer));

@@ -116,8 +116,8 @@ impl Protector {
     pub(super) async fn stand_by(self: Arc<Self>, first: StandbyOrder) {
         let grants = self.store.grants().register(first.epoch);
         let report = Report::new(&self.describe, &first.volumes[0], first.epoch);
-        let (copied, succeed, hurry) = Default::default();
-        let rounds = Rounds { report, copied, succeed, hurry };
+        let rounds =
+            Rounds { report, copied: Default::default(), succeed: Default::default(), hurry: Default::default() };
         let copy = async {
             let groups = |orders: &Arc<VolumeOrders>| {
                 Some(orders.standbys.iter().filter_map(|order| order.volumes.first().cloned()).collect::<Vec<_>>())

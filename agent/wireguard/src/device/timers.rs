@@ -9,13 +9,14 @@ use super::{
 use crate::peer::Outbox;
 
 /// Bounds of the minimum delay between two scans of the peers.
-const TICK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+const MIN_TICK: Duration = Duration::from_millis(10);
+const MAX_TICK: Duration = Duration::from_millis(250);
 
 /// Runs until the device is stopped.
 pub fn run(shared: &Shared) {
     // A twentieth of the shortest protocol constant, so that the timers are accurate to 5 % even if tests shorten them.
     let shortest = shared.timers.rekey_timeout.min(shared.timers.keepalive);
-    let tick = (shortest / 20).clamp(TICK.0, TICK.1);
+    let tick = (shortest / 20).clamp(MIN_TICK, MAX_TICK);
     loop {
         shared.timer_wakeup.begin_scan();
         let mut due = None;

@@ -30,8 +30,14 @@ const MAX_READS: usize = 64;
 /// A batch for one peer.
 pub struct OutgoingBatch {
     batch: Batch,
-    /// The peer, the session that encrypts the batch, and its first counter.
-    to: Option<(Arc<RemotePeer>, Arc<Session>, u64)>,
+    to: Option<Recipient>,
+}
+
+struct Recipient {
+    remote: Arc<RemotePeer>,
+    /// Encrypts the batch.
+    session: Arc<Session>,
+    first_counter: u64,
 }
 
 /// The pipeline stages of batches to send.
@@ -41,14 +47,14 @@ struct OutgoingStages<'a> {
 
 impl Stages<OutgoingBatch> for OutgoingStages<'_> {
     fn process(&self, outgoing: &mut OutgoingBatch) {
-        if let Some((_, session, first)) = &outgoing.to {
-            outgoing.batch.seal(session, *first);
+        if let Some(to) = &outgoing.to {
+            outgoing.batch.seal(&to.session, to.first_counter);
         }
     }
 
     fn finish(&self, outgoing: &mut OutgoingBatch) {
         // Drops the reference to the session too, because its keys are erased when the last reference is dropped.
-        if let Some((remote, _, _)) = outgoing.to.take() {
+        if let Some(Recipient { remote, .. }) = outgoing.to.take() {
             send_batch(self.shared, &remote, &outgoing.batch);
         }
         outgoing.batch.clear();
@@ -166,7 +172,7 @@ impl<'a> Sender<'a> {
         }
         match reserve(self.shared, remote, &self.outgoing.batch) {
             Some((session, first)) => {
-                self.outgoing.to = Some((remote.clone(), session, first));
+                self.outgoing.to = Some(Recipient { remote: remote.clone(), session, first_counter: first });
                 let next = empty_batch(self.shared, &self.stages);
                 self.shared.outgoing.push(std::mem::replace(&mut self.outgoing, next));
             }

@@ -45,15 +45,16 @@ pub enum Refused {
 impl Session {
     /// A session with the keys of a handshake.
     pub fn new(
-        indices: (u32, u32),
+        local_index: u32,
+        remote_index: u32,
         is_initiator: bool,
         made_at: Duration,
         sealing: &[u8; 32],
         opening: &[u8; 32],
     ) -> Session {
         Session {
-            local_index: indices.0,
-            remote_index: indices.1,
+            local_index,
+            remote_index,
             is_initiator,
             made_at,
             sealing: Wiped::new(aead_key(sealing)),
@@ -136,8 +137,8 @@ mod tests {
     use super::*;
 
     fn pair() -> (Session, Session) {
-        let a = Session::new((1, 2), true, Duration::ZERO, &[1; 32], &[2; 32]);
-        let b = Session::new((2, 1), false, Duration::ZERO, &[2; 32], &[1; 32]);
+        let a = Session::new(1, 2, true, Duration::ZERO, &[1; 32], &[2; 32]);
+        let b = Session::new(2, 1, false, Duration::ZERO, &[2; 32], &[1; 32]);
         (a, b)
     }
 

@@ -145,7 +145,7 @@ impl Core {
 
     fn make_session(&mut self, keys: &Keys, index: u32, is_initiator: bool, now: Duration) -> Arc<Session> {
         self.note_keys(now);
-        Arc::new(Session::new((index, keys.remote_index), is_initiator, now, &keys.sealing, &keys.opening))
+        Arc::new(Session::new(index, keys.remote_index, is_initiator, now, &keys.sealing, &keys.opening))
     }
 }
 

@@ -31,7 +31,8 @@ impl Attacker {
         let made = within(&world.hub(), || [5001, 5002].map(|port| UdpSocket::bind(("10.98.0.9", port)).unwrap()));
         let sockets = made.join().unwrap();
         let nodes = [0, 1].map(|node| SocketAddr::new(world.nodes[node].outer, PORT));
-        let (seen, stop): (Seen, Arc<AtomicBool>) = Default::default();
+        let seen = Seen::default();
+        let stop = Arc::new(AtomicBool::new(false));
         let threads = [0, 1].map(|from| {
             // Receives from node `from`, and forwards through the other socket.
             let own = sockets[from].try_clone().unwrap();

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use crate::containers::record::Record;
 use crate::containers::run::Paths;
 use crate::runtime::mount_namespace::{self, MountNamespace, make_read_only};
-use crate::runtime::rootfs::{self, Overlay, OverlayApi};
+use crate::runtime::rootfs::{self, Overlay, OverlayApi, Writable};
 use crate::runtime::subpaths;
 
 /// How long a start waits for clients that still copy files. After that their copies fail: an overlay must not be used
@@ -91,7 +91,7 @@ impl Views {
         if id(&root)? != id(known)? {
             return Err(io::ErrorKind::NotFound.into());
         }
-        self.keep(namespace, (root, bare), pid, true)
+        self.keep(namespace, root, bare, pid, true)
     }
 
     /// Mounts the file system of a container that does not run.
@@ -103,10 +103,15 @@ impl Views {
         with_mounts: bool,
     ) -> io::Result<Arc<View>> {
         let target = paths.rootfs();
-        let (namespace, roots) = MountNamespace::create(&target, || {
+        let (namespace, (root, bare)) = MountNamespace::create(&target, || {
             let upper = paths.upper();
             let work = paths.work();
-            Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &target }.mount(api)?;
+            Overlay {
+                layers: &record.layers,
+                writable: Some(Writable { upper: &upper, work: &work }),
+                target: &target,
+            }
+            .mount(api)?;
             let bare = mount_namespace::bare(&target)?;
             if with_mounts {
                 mounts(record, paths).iter().try_for_each(|mount| attach(&target, &record.config.spec, mount))?;
@@ -116,13 +121,14 @@ impl Views {
             }
             Ok((rootfs::hold(&target)?, bare))
         })?;
-        self.keep(namespace, roots, 0, with_mounts)
+        self.keep(namespace, root, bare, 0, with_mounts)
     }
 
     fn keep(
         &self,
         namespace: MountNamespace,
-        (root, bare): (OwnedFd, OwnedFd),
+        root: OwnedFd,
+        bare: OwnedFd,
         pid: u32,
         has_mounts: bool,
     ) -> io::Result<Arc<View>> {

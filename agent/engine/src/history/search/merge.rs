@@ -9,7 +9,7 @@ use std::io;
 use skep_proto::model::ContainerId;
 use skep_proto::model::history::Origin;
 
-use super::scan::{Block, Part, Scanner};
+use super::scan::{Block, Part, Place, Scanner};
 use super::{Piece, Tails};
 use crate::history::lines::Lines;
 
@@ -18,7 +18,7 @@ const BUDGET: usize = 16 << 20;
 const SLICE: usize = 16 << 10;
 
 /// A time, then the order of writing.
-type Key = (u64, (u64, u64));
+type Key = (u64, Place);
 
 enum Source {
     Part(Part),
@@ -48,10 +48,12 @@ pub struct Merge<'a> {
 
 impl<'a> Merge<'a> {
     pub fn new(scanner: &'a mut Scanner, tails: &'a mut Tails, parts: Vec<Part>, now: u64) -> Self {
-        let parts =
-            parts.into_iter().map(|part| ((part.segment.first, (part.segment.number, part.from)), Source::Part(part)));
+        let parts = parts.into_iter().map(|part| ((part.segment.first, part.place()), Source::Part(part)));
         // After all blocks, for lines of the same time.
-        let logs = tails.keys().zip(0..).map(|(id, number)| ((0, (u64::MAX, number)), Source::Tail(*id)));
+        let logs = tails
+            .keys()
+            .zip(0..)
+            .map(|(id, number)| ((0, Place { segment: u64::MAX, offset: number }), Source::Tail(*id)));
         let queue = parts.chain(logs).collect();
         Self { scanner, tails, queue, waiting_bytes: 0, now, unfinished: BTreeSet::new() }
     }
@@ -91,7 +93,7 @@ impl<'a> Merge<'a> {
         if !tail.read(&mut read)? {
             return Ok(None);
         }
-        let last = read.span().unwrap_or_default().1;
+        let last = read.span().unwrap_or_default().latest;
         let lines = read.copy(&read.select(&self.scanner.query, self.scanner.pattern.as_ref()), usize::MAX);
         let has_more = last <= self.now.min(self.scanner.query.until.unwrap_or(u64::MAX));
         if !has_more {
@@ -108,7 +110,7 @@ impl<'a> Merge<'a> {
     }
 
     /// Sends lines until another source may have an earlier one.
-    fn send(&mut self, mut waiting: Box<Waiting>, place: (u64, u64)) -> io::Result<Option<(u64, Source)>> {
+    fn send(&mut self, mut waiting: Box<Waiting>, place: Place) -> io::Result<Option<(u64, Source)>> {
         let other = self.queue.first_key_value().map(|(key, _)| *key);
         while let Some(entry) = waiting.lines.entries.get(waiting.next) {
             if other.is_some_and(|other| other < (entry.at, place)) {

@@ -21,10 +21,22 @@ pub struct Part {
     pub from: u64,
 }
 
+impl Part {
+    pub fn place(&self) -> Place {
+        Place { segment: self.segment.number, offset: self.from }
+    }
+}
+
+/// Where a block is stored. Places sort in the order of writing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub segment: u64,
+    pub offset: u64,
+}
+
 pub struct Block {
     file: Arc<File>,
-    /// The number of its segment, and its offset there: the order of writing.
-    pub place: (u64, u64),
+    pub place: Place,
     pub header: Header,
 }
 
@@ -60,7 +72,11 @@ impl Scanner {
                 break;
             };
             if self.query.overlaps(header.first, header.cursor.last) && !self.skipped.contains(&header.container) {
-                blocks.push(Block { file: Arc::clone(&file), place: (segment.number, offset), header });
+                blocks.push(Block {
+                    file: Arc::clone(&file),
+                    place: Place { segment: segment.number, offset },
+                    header,
+                });
             }
             offset += header.size() as u64;
         }
@@ -71,7 +87,7 @@ impl Scanner {
     pub fn scan(&mut self, block: &Block) -> io::Result<Option<(Origin, Vec<usize>)>> {
         self.sink.tick()?;
         Ok(self.select(block).unwrap_or_else(|error| {
-            tracing::debug!(segment = block.place.0, offset = block.place.1, %error, "a block of logs is skipped");
+            tracing::debug!(segment = block.place.segment, offset = block.place.offset, %error, "a block of logs is skipped");
             self.sink.report_damage();
             None
         }))
@@ -79,7 +95,7 @@ impl Scanner {
 
     fn select(&mut self, Block { file, place, header }: &Block) -> io::Result<Option<(Origin, Vec<usize>)>> {
         self.buffer.resize(header.size(), 0);
-        file.read_exact_at(&mut self.buffer, place.1)?;
+        file.read_exact_at(&mut self.buffer, place.offset)?;
         let origin = header.origin(&self.buffer)?;
         if !self.query.selects(&origin) {
             return Ok(None);
@@ -104,9 +120,8 @@ impl Scanner {
             return Ok(Some(u64::MAX));
         }
         let of_part = |part| (Unread::Part(part), part);
-        let mut unread: BTreeMap<_, _> = (parts.iter().map(of_part))
-            .map(|(unread, part)| ((part.segment.last, (part.segment.number, part.from)), unread))
-            .collect();
+        let mut unread: BTreeMap<_, _> =
+            (parts.iter().map(of_part)).map(|(unread, part)| ((part.segment.last, part.place()), unread)).collect();
         let mut newest = BinaryHeap::<Reverse<u64>>::new();
         let start =
             |newest: &BinaryHeap<Reverse<u64>>| if newest.len() == count { newest.peek().map(|at| at.0) } else { None };

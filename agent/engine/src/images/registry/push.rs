@@ -42,6 +42,12 @@ struct Push {
     caller: Caller,
 }
 
+/// A layer, and the blob in which it is pushed.
+struct LayerBlob<'a> {
+    diff_id: &'a Digest,
+    digest: &'a Digest,
+}
+
 impl Images {
     /// Pushes a tag to its registry, or all tags of a repository.
     ///
@@ -212,7 +218,9 @@ impl Images {
         let mut work: FuturesUnordered<_> = unique(layers.iter().map(|(_, blob)| *blob))
             .into_iter()
             .filter_map(|blob| layers.iter().find(|(_, other)| *other == blob))
-            .map(|(diff_id, blob)| self.push_layer(access, repository, image, (*diff_id, *blob), sources, report))
+            .map(|(diff_id, blob)| {
+                self.push_layer(access, repository, image, LayerBlob { diff_id, digest: blob }, sources, report)
+            })
             .collect();
         while let Some(result) = work.next().await {
             result?;
@@ -238,7 +246,7 @@ impl Images {
         access: &Access,
         repository: &str,
         image: &StoredImage,
-        (diff_id, digest): (&Digest, &Digest),
+        LayerBlob { diff_id, digest }: LayerBlob<'_>,
         sources: &[(String, BTreeSet<Digest>)],
         report: &Reporter<PushProgress>,
     ) -> Result<(), ImageError> {

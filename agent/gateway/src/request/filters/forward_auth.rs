@@ -59,7 +59,7 @@ pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) ->
         asked.push(auth);
         let server = client.gateway.table.load().authenticator(auth, route);
         let server = server.ok_or(Denial::Local(LocalResponse::Incomplete))?;
-        let question = question(client, selection, head, &request, (auth, &server.route));
+        let question = question(client, selection, head, &request, auth, &server.route);
         let answer = ask(client, &server, question.ok_or(Denial::Local(LocalResponse::Invalid))?).await;
         let (response, lease) = answer.ok_or(Denial::Local(LocalResponse::NoAuthentication))?;
         match (response.status().as_u16(), &auth.sign_in) {
@@ -112,7 +112,8 @@ fn question(
     selection: &Selection,
     original: &Parts,
     request: &Variables<'_>,
-    (auth, server): (&ForwardAuth, &Route),
+    auth: &ForwardAuth,
+    server: &Route,
 ) -> Option<Request<Upload>> {
     let (mut head, ()) = Request::get(format!("{}{}", auth.path, auth.query)).body(()).ok()?.into_parts();
     head.version = original.version;

@@ -63,7 +63,7 @@ fn fast_reply(packet: &[u8], transport: Transport, seed: u64) -> Option<Option<V
     let question = Question::read(packet)?;
     let mut reply = b"before".to_vec();
     let mut rng = SmallRng::seed_from_u64(seed);
-    let is_answered = question.answer((&order(), &zones()), transport, &mut rng, &mut vec![], &mut reply);
+    let is_answered = question.answer(&order(), &zones(), transport, &mut rng, &mut vec![], &mut reply);
     let answer = reply.strip_prefix(b"before").unwrap();
     assert_eq!(is_answered, !answer.is_empty());
     Some(is_answered.then(|| answer.to_vec()))

@@ -55,7 +55,7 @@ async fn forged_replies_of(at: IpAddr) {
     };
     let (request, packet) = question("example.org.");
     let servers = [at];
-    let (reply, ()) = tokio::join!(forwarder.ask(&request, &packet, (&servers, None), Transport::Udp), serve);
+    let (reply, ()) = tokio::join!(forwarder.ask(&request, &packet, &servers, None, Transport::Udp), serve);
     assert_eq!(&reply[..2], &[0, 7]);
     assert_eq!(addresses(&reply), [Some(ANSWER)]);
 }
@@ -80,9 +80,9 @@ async fn a_truncated_reply_is_fetched_over_tcp_and_truncated_again_only_for_udp_
     let ask = async {
         let forwarder = forwarder(port);
         let (request, packet) = question("example.org.");
-        let whole = forwarder.ask(&request, &packet, (&[SERVER], None), Transport::Tcp).await;
+        let whole = forwarder.ask(&request, &packet, &[SERVER], None, Transport::Tcp).await;
         assert_eq!(addresses(&whole).len(), 100);
-        let cut = forwarder.ask(&request, &packet, (&[SERVER], None), Transport::Udp).await;
+        let cut = forwarder.ask(&request, &packet, &[SERVER], None, Transport::Udp).await;
         assert!(Message::from_vec(&cut).unwrap().metadata.truncation);
     };
     tokio::join!(ask, serve);
@@ -104,9 +104,9 @@ async fn the_next_server_is_queried_after_a_failure_and_without_any_the_query_fa
     let forwarder = forwarder(port);
     // Nothing listens at the first address, which the kernel reports at once.
     let servers = [IpAddr::from([127, 0, 0, 2]), IpAddr::from([127, 0, 0, 3]), SERVER];
-    let (reply, ()) = tokio::join!(forwarder.ask(&request, &packet, (&servers, None), Transport::Udp), serve);
+    let (reply, ()) = tokio::join!(forwarder.ask(&request, &packet, &servers, None, Transport::Udp), serve);
     assert_eq!(addresses(&reply), [Some(ANSWER)]);
-    let none = forwarder.ask(&request, &packet, (&servers[..1], None), Transport::Udp).await;
+    let none = forwarder.ask(&request, &packet, &servers[..1], None, Transport::Udp).await;
     assert_eq!(Message::from_vec(&none).unwrap().metadata.response_code, ResponseCode::ServFail);
 }
 
@@ -123,7 +123,7 @@ async fn a_lost_packet_is_sent_again() {
         server.send_to(&read(&first).addresses(&[ANSWER], Transport::Udp), client).await.unwrap();
     };
     let (request, packet) = question("example.org.");
-    let (reply, ()) = tokio::join!(forwarder.ask(&request, &packet, (&[SERVER], None), Transport::Udp), serve);
+    let (reply, ()) = tokio::join!(forwarder.ask(&request, &packet, &[SERVER], None, Transport::Udp), serve);
     assert_eq!(addresses(&reply), [Some(ANSWER)]);
 }
 
@@ -132,6 +132,6 @@ async fn a_name_without_a_dot_that_no_server_resolves_does_not_exist() {
     let silent = UdpSocket::bind((SERVER, 0)).await.unwrap();
     let forwarder = forwarder(silent.local_addr().unwrap().port());
     let (request, packet) = question("db.");
-    let reply = forwarder.ask(&request, &packet, (&[SERVER], None), Transport::Udp).await;
+    let reply = forwarder.ask(&request, &packet, &[SERVER], None, Transport::Udp).await;
     assert_eq!(Message::from_vec(&reply).unwrap().metadata.response_code, ResponseCode::NXDomain);
 }

@@ -19,7 +19,7 @@ use crate::config::{
 };
 use crate::error::{NetworkError, Step};
 use crate::mac::Mac;
-use crate::netlink::{MarkRule, Neighbour, Requests, Rtnl, Via, Vxlan};
+use crate::netlink::{MarkRule, Neighbour, Requests, Route, Rtnl, Via, Vxlan};
 use crate::nft::Tables;
 use crate::nft::patch::TablePatch;
 use crate::nft::table::{Family, Ip};
@@ -68,15 +68,26 @@ impl MeshConfig {
 /// Routes replies on the mesh back to their entry node.
 const REPLIES: MarkRule = MarkRule { priority: MESH_RULE, mark: MESH_MARK, mask: MESH_MASK, table: MESH_TABLE };
 
-/// Destination, gateway and table: the /22 of another node's tasks in the main table, or the way of replies to that node
-/// in the table whose number is its mark.
-type Route = (IpNet, IpAddr, u32);
+/// A route to the /22 of another node's tasks in the main table, or the way of replies to that node in the table whose
+/// number is its mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct MeshRoute {
+    to: IpNet,
+    gateway: IpAddr,
+    table: u32,
+}
+
+/// What the mesh link needs to reach some peers.
+struct MeshPlan {
+    entries: BTreeSet<Neighbour>,
+    routes: BTreeSet<MeshRoute>,
+}
 
 #[derive(Debug)]
 struct MeshLink {
     link: u32,
     entries: BTreeSet<Neighbour>,
-    routes: BTreeSet<Route>,
+    routes: BTreeSet<MeshRoute>,
     config: MeshConfig,
 }
 
@@ -261,12 +272,12 @@ impl MeshLink {
                 .replace_neighbour(link, Neighbour::Address(next_hop, Mac::NEXT_HOP))
                 .add_mark_rule(Ip::V6, REPLIES);
             let wanted = [
-                (IpNet::V6(twin_net(range)), Via::Link(link), MAIN_TABLE),
-                (IpNet::V6(Ipv6Net::default()), Via::Gateway(next_hop, link), MESH_TABLE),
+                Route { to: IpNet::V6(twin_net(range)), via: Via::Link(link), table: MAIN_TABLE },
+                Route { to: IpNet::V6(Ipv6Net::default()), via: Via::Gateway(next_hop, link), table: MESH_TABLE },
             ];
             // Existing IPv6 routes are skipped: the kernel reports a route that is replaced by itself as a change.
             let there = rtnl.routes().step("read routes")?;
-            for (to, via, table) in wanted.into_iter().filter(|route| !there.contains(route)) {
+            for Route { to, via, table } in wanted.into_iter().filter(|route| !there.contains(route)) {
                 requests.replace_route(to, via, table);
             }
         }
@@ -288,9 +299,9 @@ impl MeshLink {
         let found = rtnl.neighbours(link).step("read neighbours")?;
         let entries =
             found.into_iter().filter(|entry| !matches!(entry, Neighbour::Address(_, mac) if *mac == Mac::NEXT_HOP));
-        let routes = rtnl.routes().step("read routes")?.into_iter().filter_map(|(to, via, table)| match via {
+        let routes = rtnl.routes().step("read routes")?.into_iter().filter_map(|Route { to, via, table }| match via {
             Via::Gateway(gateway, by) if by == link && (table == MAIN_TABLE || reply_rule(table).is_some()) => {
-                Some((to, gateway, table))
+                Some(MeshRoute { to, gateway, table })
             }
             _ => None,
         });
@@ -298,11 +309,11 @@ impl MeshLink {
     }
 
     fn sync(&mut self, rtnl: &mut Rtnl, facts: &NodeFacts) -> Result<(), NetworkError> {
-        let held = (std::mem::take(&mut self.entries), std::mem::take(&mut self.routes));
+        let held = MeshPlan { entries: std::mem::take(&mut self.entries), routes: std::mem::take(&mut self.routes) };
         self.replace(rtnl, held, self.plan(facts.mesh_peers().iter()))
     }
 
-    fn plan(&self, peers: impl Iterator<Item = MeshPeer>) -> (BTreeSet<Neighbour>, BTreeSet<Route>) {
+    fn plan(&self, peers: impl Iterator<Item = MeshPeer>) -> MeshPlan {
         let MeshConfig { path, infra, .. } = self.config;
         let ipv6 = self.config.carries_ipv6();
         let mut entries = BTreeSet::new();
@@ -310,48 +321,43 @@ impl MeshLink {
         for peer in peers {
             entries.extend(peer.entries(&path, infra, ipv6));
             for (share, gateway) in peer.routes(infra, ipv6) {
-                routes.insert((share, gateway, MAIN_TABLE));
+                routes.insert(MeshRoute { to: share, gateway, table: MAIN_TABLE });
                 if self.config.replies == MeshReplies::Routes {
-                    routes.insert((IpNet::new_assert(gateway, 0).trunc(), gateway, peer.mark()));
+                    routes.insert(MeshRoute { to: IpNet::new_assert(gateway, 0).trunc(), gateway, table: peer.mark() });
                 }
             }
         }
-        (entries, routes)
+        MeshPlan { entries, routes }
     }
 
     /// Replaces some of the link's entries and routes by others.
-    fn replace(
-        &mut self,
-        rtnl: &mut Rtnl,
-        (old_entries, old_routes): (BTreeSet<Neighbour>, BTreeSet<Route>),
-        (entries, routes): (BTreeSet<Neighbour>, BTreeSet<Route>),
-    ) -> Result<(), NetworkError> {
+    fn replace(&mut self, rtnl: &mut Rtnl, old: MeshPlan, new: MeshPlan) -> Result<(), NetworkError> {
         let mut requests = Requests::new();
-        for route @ (share, gateway, table) in old_routes.difference(&routes) {
+        for route @ MeshRoute { to, gateway, table } in old.routes.difference(&new.routes) {
             self.routes.remove(route);
-            requests.delete_route(*share, Via::Gateway(*gateway, self.link), *table);
+            requests.delete_route(*to, Via::Gateway(*gateway, self.link), *table);
             if let Some(rule) = reply_rule(*table) {
                 requests.delete_mark_rule(Ip::of(*gateway), rule);
             }
         }
-        for entry in old_entries.difference(&entries) {
+        for entry in old.entries.difference(&new.entries) {
             self.entries.remove(entry);
             requests.delete_neighbour(self.link, *entry);
         }
-        for entry in entries.difference(&old_entries) {
+        for entry in new.entries.difference(&old.entries) {
             requests.replace_neighbour(self.link, *entry);
         }
-        for (share, gateway, table) in routes.difference(&old_routes) {
-            requests.replace_route(*share, Via::Gateway(*gateway, self.link), *table);
+        for MeshRoute { to, gateway, table } in new.routes.difference(&old.routes) {
+            requests.replace_route(*to, Via::Gateway(*gateway, self.link), *table);
         }
         // Also for known routes, because systemd-networkd removes rules.
-        for (_, gateway, table) in &routes {
+        for MeshRoute { gateway, table, .. } in &new.routes {
             if let Some(rule) = reply_rule(*table) {
                 requests.add_mark_rule(Ip::of(*gateway), rule);
             }
         }
-        self.entries.extend(entries);
-        self.routes.extend(routes);
+        self.entries.extend(new.entries);
+        self.routes.extend(new.routes);
         rtnl.send(&requests).step("change the entries of the mesh link")
     }
 }
@@ -365,7 +371,7 @@ fn reply_rule(table: u32) -> Option<MarkRule> {
 fn removal_of_reply_rules(config: &Config, rtnl: &mut Rtnl) -> Result<Requests, NetworkError> {
     let mut requests = Requests::new();
     if config.mesh_replies == MeshReplies::Routes {
-        for (to, _, table) in rtnl.routes().step("read routes")? {
+        for Route { to, table, .. } in rtnl.routes().step("read routes")? {
             if let Some(rule) = reply_rule(table) {
                 requests.delete_mark_rule(Ip::of_net(&to), rule);
             }

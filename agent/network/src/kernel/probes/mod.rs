@@ -20,7 +20,7 @@ use self::dns::Answers;
 use super::node::sysctl;
 use super::{Inner, NodeNetwork, blocking};
 use crate::config::ENCRYPTED_PORT;
-use crate::doctor::{self, Drift, Features, RequiredPort};
+use crate::doctor::{self, Drift, Features, RequiredPort, Tracked};
 use crate::error::{NetworkError, Step};
 use crate::netlink::{Requests, Rtnl, Vxlan};
 use crate::nft;
@@ -177,6 +177,12 @@ pub(super) fn unseen(name: &str, error: &NetworkError) -> Check {
     Check::warning(name, format!("could not be checked: {error}{cause}"), "look in this node's log")
 }
 
+/// Differences in the node's namespace.
+struct NodeDrift {
+    rules: Vec<String>,
+    links: Vec<String>,
+}
+
 impl Inner {
     fn features(&self, encryption: Encryption, in_cluster: bool) -> Features {
         let number = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
@@ -186,7 +192,7 @@ impl Inner {
             nf_tables: nft::probe(&self.netns).map_err(|error| error.to_string()),
             vxlan: self.probe_vxlan().map_err(|error| error.to_string()),
             tun: open().map(drop).map_err(|error| error.to_string()),
-            tracked: read("nf_conntrack_count").zip(read("nf_conntrack_max")),
+            tracked: read("nf_conntrack_count").zip(read("nf_conntrack_max")).map(|(now, most)| Tracked { now, most }),
             forwards: number("/proc/sys/net/ipv4/ip_forward") == Some(1),
             forwards6: sysctl::has_ipv6(&self.netns)
                 .then(|| number("/proc/sys/net/ipv6/conf/all/forwarding").is_some_and(|value| value != 0)),
@@ -224,7 +230,7 @@ impl Inner {
         let mut seen = Drift::default();
         let inner = self.clone();
         match blocking(move || inner.node_drift()).await {
-            Ok((rules, links)) => {
+            Ok(NodeDrift { rules, links }) => {
                 seen.rules = rules;
                 seen.links = links;
                 seen.namespaces = 1;
@@ -261,8 +267,7 @@ impl Inner {
         seen
     }
 
-    /// Differences in rules, and in links, in the node's namespace.
-    fn node_drift(&self) -> Result<(Vec<String>, Vec<String>), NetworkError> {
+    fn node_drift(&self) -> Result<NodeDrift, NetworkError> {
         let node = self.node.lock();
         let (facts, bridges, index, failure) = {
             let state = self.state();
@@ -286,7 +291,7 @@ impl Inner {
             Some(false) => Some(format!("link {name} is down")),
             None => Some(format!("link {name} is gone")),
         };
-        Ok((rules, wanted.into_iter().filter_map(differs).collect()))
+        Ok(NodeDrift { rules, links: wanted.into_iter().filter_map(differs).collect() })
     }
 }
 

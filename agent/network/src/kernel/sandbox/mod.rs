@@ -73,8 +73,17 @@ impl LiveSandbox {
         let listener = ChangeListener::default();
         // The IPv6 table exists only if there is an IPv6 virtual address.
         let tables = if is_registered { Tables::default() } else { Tables::taking_over(Family::Ipv6, TABLE) };
-        let (isolation, sticky) = Default::default();
-        Self { netns, tables, dns, is_registered, listener, view: 0, isolation, sticky, sizes }
+        Self {
+            netns,
+            tables,
+            dns,
+            is_registered,
+            listener,
+            view: 0,
+            isolation: Default::default(),
+            sticky: Default::default(),
+            sizes,
+        }
     }
 
     /// Loads the rules for the latest view.
@@ -149,7 +158,7 @@ impl LiveSandbox {
         let nodes: Vec<IpNet> = gateways.map(IpNet::from).chain(on_mesh).collect();
         let shared = pods.subnet_among(&networks);
         let has_ipv6 = record.links.iter().any(|link| link.address6.is_some());
-        add_for_pod(&mut tables, isolation, (&nodes, shared), self.dns, has_ipv6);
+        add_for_pod(&mut tables, isolation, &nodes, shared, self.dns, has_ipv6);
         tables
     }
 
@@ -310,7 +319,7 @@ fn make_link(
             }
             Ok(())
         }
-        LinkKind::Shared(network) => inner.make_shared_link(node, netns, record.slot, (network, link)),
+        LinkKind::Shared(network) => inner.make_shared_link(node, netns, record.slot, network, link),
         LinkKind::Task => {
             let name = names.task_link(record.slot);
             let mtu = inner.mtu();
@@ -364,7 +373,7 @@ fn host_relay(record: &Record) -> Option<HostRelay<'_>> {
 /// The node's route through a host relay, whose task link has this index. It ends with that link.
 pub fn relayed_route(record: &Record, index: u32) -> Option<Route> {
     let (subnet, gateway) = host_relay(record)?.route();
-    Some((subnet.into(), Via::Gateway(gateway.into(), index), MAIN_TABLE))
+    Some(Route { to: subnet.into(), via: Via::Gateway(gateway.into(), index), table: MAIN_TABLE })
 }
 
 /// Removes links and namespace. Tries all steps, and returns the first error.
@@ -451,7 +460,8 @@ impl Inner {
         node: &mut Rtnl,
         netns: &Netns,
         slot: u32,
-        (network, link): (&str, &SandboxLink),
+        network: &str,
+        link: &SandboxLink,
     ) -> Result<(), NetworkError> {
         let unknown = || NetworkError::UnknownBridge { name: network.to_owned() };
         let network = self.state().shared.get(network).cloned().ok_or_else(unknown)?;

@@ -57,14 +57,20 @@ impl Address for Ipv6Addr {
     }
 }
 
+#[derive(Debug, Clone, Copy)]
+struct Span<A> {
+    first: A,
+    last: A,
+}
+
 /// A range from which addresses are allocated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pool<A> {
-    /// First and last address of the subnet that can be assigned to a link.
-    usable: (A, A),
+    /// The addresses of the subnet that can be assigned to a link.
+    usable: Span<A>,
     gateway: A,
-    /// First and last address for automatic allocation.
-    range: (A, A),
+    /// The addresses for automatic allocation.
+    range: Span<A>,
     /// The range, for error messages and as the key of the allocation cursor.
     name: IpNet,
     order: Order,
@@ -86,8 +92,8 @@ impl Pool<Ipv4Addr> {
         let first = Ipv4Addr::from_bits(subnet.network().to_bits().saturating_add(1));
         let last = Ipv4Addr::from_bits(subnet.broadcast().to_bits().saturating_sub(1));
         let name = range.into();
-        let range = (range.network().max(first), range.broadcast().min(last));
-        Self { usable: (first, last), gateway, range, name, order: Order::Lowest }
+        let range = Span { first: range.network().max(first), last: range.broadcast().min(last) };
+        Self { usable: Span { first, last }, gateway, range, name, order: Order::Lowest }
     }
 
     /// The node's share for task links.
@@ -102,8 +108,8 @@ impl Pool<Ipv6Addr> {
         let first = Ipv6Addr::from_bits(subnet.network().to_bits().saturating_add(1));
         let last = subnet.broadcast();
         let name = range.into();
-        let range = (range.network().max(first), range.broadcast().min(last));
-        Self { usable: (first, last), gateway, range, name, order: Order::Lowest }
+        let range = Span { first: range.network().max(first), last: range.broadcast().min(last) };
+        Self { usable: Span { first, last }, gateway, range, name, order: Order::Lowest }
     }
 }
 
@@ -111,7 +117,7 @@ impl State {
     fn in_use<A: Address>(&self, pool: &Pool<A>) -> BTreeSet<A> {
         let links = self.records.values().flat_map(|record| &record.links);
         let given = links.filter(|link| !matches!(link.kind, LinkKind::Overlay(_))).filter_map(A::of_link);
-        let is_inside = |address: &A| (pool.usable.0..=pool.usable.1).contains(address);
+        let is_inside = |address: &A| (pool.usable.first..=pool.usable.last).contains(address);
         given.chain(self.reserved()).filter(is_inside).collect()
     }
 
@@ -124,7 +130,7 @@ impl State {
     /// Checks that a requested address is available.
     pub(crate) fn claim<A: Address>(&self, pool: Pool<A>, address: A) -> Result<A, NetworkError> {
         let refuse = |reason| Err(NetworkError::Address { address: address.into(), reason });
-        if !(pool.usable.0..=pool.usable.1).contains(&address) || address == pool.gateway {
+        if !(pool.usable.first..=pool.usable.last).contains(&address) || address == pool.gateway {
             return refuse("it is outside the network's subnet, or its network, broadcast or gateway address");
         }
         if self.in_use(&pool).contains(&address) {
@@ -138,7 +144,7 @@ impl State {
         let mut used = self.in_use(&pool);
         let task = sandbox.parse().ok();
         let own = task.and_then(|task: TaskId| Ipv4Addr::of(self.view.endpoints.get(&task)?.mesh?));
-        if let Some(own) = own.filter(|own| (pool.range.0..=pool.range.1).contains(own) && !used.contains(own)) {
+        if let Some(own) = own.filter(|own| (pool.range.first..=pool.range.last).contains(own) && !used.contains(own)) {
             return Ok(own);
         }
         let local = self.view.endpoints.values().filter(|endpoint| Some(endpoint.node) == self.identity.node);
@@ -153,8 +159,8 @@ impl State {
 
     fn next_beside<A: Address>(&mut self, pool: Pool<A>, mut used: BTreeSet<A>) -> Result<A, NetworkError> {
         used.insert(pool.gateway);
-        let first = pool.range.0.number();
-        let last = pool.range.1.number();
+        let first = pool.range.first.number();
+        let last = pool.range.last.number();
         let cursor = if pool.order == Order::InTurn { self.cursors.get(&pool.name).copied() } else { None };
         let start = cursor.filter(|at| (first..=last).contains(at)).unwrap_or(first);
         let mut free = (start..=last).chain(first..start).filter(|number| !used.contains(&A::of_number(*number)));

@@ -28,7 +28,7 @@ pub(super) struct Open {
     /// `None` on a kernel without IPv6.
     relay: Option<Relay>,
     /// Identity of the namespace that contains them.
-    netns: (u64, u64),
+    netns: NetnsIdentity,
 }
 
 impl Open {
@@ -74,14 +74,15 @@ impl NetdServer {
             Ok::<_, io::Error>((identity(&netns)?, udp, tcp))
         });
         let (netns, udp, tcp) = opened.await.map_err(io::Error::other)??;
-        self.serve(dns, netns, (udp, tcp))
+        self.serve(dns, netns, udp, tcp)
     }
 
     pub(super) fn adopt(&self, dns: &SandboxDns, pair: (OwnedFd, OwnedFd)) -> io::Result<Open> {
-        self.serve(dns, identity(&Netns::open(&dns.netns)?)?, pair)
+        let (udp, tcp) = pair;
+        self.serve(dns, identity(&Netns::open(&dns.netns)?)?, udp, tcp)
     }
 
-    fn serve(&self, dns: &SandboxDns, netns: (u64, u64), (udp, tcp): (OwnedFd, OwnedFd)) -> io::Result<Open> {
+    fn serve(&self, dns: &SandboxDns, netns: NetnsIdentity, udp: OwnedFd, tcp: OwnedFd) -> io::Result<Open> {
         let sockets = Sockets::new(udp, tcp)?;
         let server =
             Server::start(sockets, settings(dns), self.zones.subscribe(), self.forwarder.clone(), &self.tasks)?;
@@ -135,10 +136,16 @@ impl NetdServer {
     }
 }
 
-/// Device and inode, which are equal for the same namespace. They are not reused while our sockets are in it.
-fn identity(netns: &Netns) -> io::Result<(u64, u64)> {
+/// Equal for the same namespace. The numbers are not reused while our sockets are in it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct NetnsIdentity {
+    device: u64,
+    inode: u64,
+}
+
+fn identity(netns: &Netns) -> io::Result<NetnsIdentity> {
     let stat = rustix::fs::fstat(netns)?;
-    Ok((stat.st_dev, stat.st_ino))
+    Ok(NetnsIdentity { device: stat.st_dev, inode: stat.st_ino })
 }
 
 fn settings(dns: &SandboxDns) -> Settings {

@@ -102,7 +102,7 @@ impl ZoneIndex {
     fn update_pods(&mut self, before: &Sources, after: &Sources, new: &mut RefCounts) {
         let known = self.pods.clone();
         let changed = if before.view.networks == after.view.networks {
-            self.pods.update((&before.view, &after.view), &after.backends, &Change::between(&before.view, &after.view))
+            self.pods.update(&before.view, &after.view, &after.backends, &Change::between(&before.view, &after.view))
         } else {
             self.pods = Pods::of(&after.view, &after.backends);
             &known.names() | &self.pods.names()

@@ -41,7 +41,7 @@ pub fn service(service: &ServiceView, add: &mut impl FnMut(&ZoneKey, DnsRecord<'
     networks.dedup();
     for network in networks {
         let zone = ZoneKey::Overlay(network);
-        for (rank, name, tasks) in names_of(service, network) {
+        for ServiceName { rank, name, tasks } in names_of(service, network) {
             add(&zone, DnsRecord { name, to: None });
             add(&zone, DnsRecord { name: &tasks, to: None });
             for address in virtual_addresses(service, network).filter(IpAddr::is_ipv4) {
@@ -74,7 +74,7 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
         let served =
             virtual_addresses(service, network).filter(|vip| task.serving && vip.is_ipv6() && address.is_ipv6());
         let served: Vec<IpAddr> = served.collect();
-        for (rank, name, tasks) in names_of(service, network) {
+        for ServiceName { rank, name, tasks } in names_of(service, network) {
             for vip in &served {
                 add(&zone, DnsRecord { name, to: Some((*vip, Rank::Service(rank))) });
             }
@@ -109,11 +109,22 @@ pub fn has_same_records(one: Option<&ServiceView>, other: Option<&ServiceView>) 
         == (&other.name, other.mode, &other.virtual_ips, &other.aliases)
 }
 
-/// Names of a service on a network, each with its rank and the name for its tasks.
-fn names_of(service: &ServiceView, network: NetworkId) -> impl Iterator<Item = (usize, &str, String)> {
+struct ServiceName<'a> {
+    rank: usize,
+    name: &'a str,
+    /// The name that resolves to its tasks.
+    tasks: String,
+}
+
+/// Names of a service on a network.
+fn names_of(service: &ServiceView, network: NetworkId) -> impl Iterator<Item = ServiceName<'_>> {
     let aliases = service.aliases.get(&network).into_iter().flatten();
     let names = std::iter::once(&service.name).chain(aliases).filter(|name| !name.is_empty());
-    names.enumerate().map(|(at, name)| (2 * at, name.as_str(), format!("tasks.{name}")))
+    names.enumerate().map(|(at, name)| ServiceName {
+        rank: 2 * at,
+        name: name.as_str(),
+        tasks: format!("tasks.{name}"),
+    })
 }
 
 /// The addresses of a service's name; empty if it resolves to the tasks.

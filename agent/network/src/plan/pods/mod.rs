@@ -45,7 +45,8 @@ impl Pods {
     /// that it concerns.
     pub fn update(
         &mut self,
-        (before, after): (&NetworkView, &NetworkView),
+        before: &NetworkView,
+        after: &NetworkView,
         backends: &Backends,
         change: &Change<'_>,
     ) -> BTreeSet<String> {

@@ -41,8 +41,12 @@ enum Peers {
     Range(IpNet),
 }
 
-/// The first and the last port.
-type Ports = (Protocol, u16, u16);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ports {
+    protocol: Protocol,
+    first: u16,
+    last: u16,
+}
 
 impl Pods {
     /// `None` if the view does not say: the task is no pod, or its workload was deleted. Its rules then stay as they are.
@@ -114,11 +118,11 @@ impl Pods {
 
 fn resolve(PolicyPort { protocol, port, last }: &PolicyPort, server: Option<&Workload>) -> Option<Ports> {
     let first = match port {
-        None => return Some((*protocol, 0, u16::MAX)),
+        None => return Some(Ports { protocol: *protocol, first: 0, last: u16::MAX }),
         Some(TargetPort::Number(number)) => *number,
         Some(name) => server?.port(name, *protocol)?,
     };
-    Some((*protocol, first, last.unwrap_or(first)))
+    Some(Ports { protocol: *protocol, first, last: last.unwrap_or(first) })
 }
 
 /// The subnets that cover `range` without the `holes`.
@@ -144,12 +148,12 @@ impl Isolation {
         if let Some(allowed) = &self.ingress {
             let nodes = nodes.iter().filter(|range| Ip::of_net(range) == ip).map(|range| Rule::of(ip).source(*range));
             let always = nodes.chain([Rule::of(ip).iif("lo")]).collect();
-            let rules = chain(table, ip, ("ingress", always), allowed, (Rule::source, Rule::source_in));
+            let rules = chain(table, ip, "ingress", always, allowed, (Rule::source, Rule::source_in));
             table.base("ingress", Kind::Filter, Hook::Prerouting, FILTER, rules);
         }
         if let Some(allowed) = &self.egress {
             let always = vec![Rule::of(ip).oif("lo")];
-            let rules = chain(table, ip, ("egress", always), allowed, (Rule::destination, Rule::destination_in));
+            let rules = chain(table, ip, "egress", always, allowed, (Rule::destination, Rule::destination_in));
             table.base("egress", Kind::Filter, Hook::Postrouting, FILTER, rules);
         }
     }
@@ -161,7 +165,8 @@ type Conditions = (fn(Rule, IpNet) -> Rule, fn(Rule, &str) -> Rule);
 fn chain(
     table: &mut Table,
     ip: Ip,
-    (name, always): (&str, Vec<Rule>),
+    name: &str,
+    always: Vec<Rule>,
     allowed: &[Allowed],
     (in_range, in_set): Conditions,
 ) -> Vec<Rule> {
@@ -190,7 +195,7 @@ fn chain(
         match ports {
             None => rules.push(peer),
             Some(ports) => {
-                for (protocol, first, last) in ports {
+                for Ports { protocol, first, last } in ports {
                     rules.extend(peer.destination_ports(protocol_number(*protocol), *first..=*last));
                 }
             }

@@ -37,10 +37,19 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
     let mut namespace = Namespace { name: "shop".into(), ..Namespace::default() };
     for (id, own) in [(ServiceId(0), "a"), (ServiceId(1), "b")] {
         let name = format!("shop_{own}");
-        let (virtual_ips, aliases, ports, redirects) = Default::default();
         namespace.workloads.push(Workload { service: name.clone(), labels: app(own), ..Workload::default() });
-        view.services
-            .insert(id, ServiceView { id, name, mode: EndpointMode::Vip, virtual_ips, aliases, ports, redirects });
+        view.services.insert(
+            id,
+            ServiceView {
+                id,
+                name,
+                mode: EndpointMode::Vip,
+                virtual_ips: Default::default(),
+                aliases: Default::default(),
+                ports: Default::default(),
+                redirects: Default::default(),
+            },
+        );
     }
     let ports =
         vec![ServicePort { name: "web".into(), protocol: Protocol::Tcp, port: 80, target: TargetPort::Number(8080) }];
@@ -191,7 +200,7 @@ let mut index = ZoneIndex::of(sources(&before));
         for (tasks, selected) in steps {
             let after = view(&tasks, &selected);
 let known = pods.clone();
-            let names = pods.update((&before, &after), &Backends::of(&after), &Change::between(&before, &after));
+            let names = pods.update(&before, &after, &Backends::of(&after), &Change::between(&before, &after));
             pods.update_vips(&known, &names, &mut vips);
             index.update(sources(&after));
             prop_assert_eq!(&vips, &whole(&after, &vips).1);

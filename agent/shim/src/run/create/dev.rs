@@ -11,9 +11,14 @@ use super::spec::Device;
 use super::{mounts, paths};
 
 pub const DEV: &str = "/dev";
-/// Names, with major and minor numbers.
-const DEVICES: [(&str, u32, u32); 6] =
-    [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
+const DEVICES: [CharDevice; 6] = [
+    CharDevice { name: "null", major: 1, minor: 3 },
+    CharDevice { name: "zero", major: 1, minor: 5 },
+    CharDevice { name: "full", major: 1, minor: 7 },
+    CharDevice { name: "random", major: 1, minor: 8 },
+    CharDevice { name: "urandom", major: 1, minor: 9 },
+    CharDevice { name: "tty", major: 5, minor: 0 },
+];
 const LINKS: [(&str, &str); 5] = [
     ("fd", "/proc/self/fd"),
     ("stdin", "/proc/self/fd/0"),
@@ -22,9 +27,15 @@ const LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
+struct CharDevice {
+    name: &'static str,
+    major: u32,
+    minor: u32,
+}
+
 /// Fills a new file system on `/dev`.
 pub fn fill(dev: &OwnedFd, has_kcore: bool) -> io::Result<()> {
-    for (name, major, minor) in DEVICES {
+    for CharDevice { name, major, minor } in DEVICES {
         let path = Path::new(DEV).join(name);
         create(dev, Path::new(name), &Device { path, kind: 'c', major, minor, file_mode: 0o666, uid: 0, gid: 0 })?;
     }

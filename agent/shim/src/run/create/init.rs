@@ -25,7 +25,8 @@ use crate::sys;
 /// Those of the setup. Later ones end the process.
 pub fn run(
     dir: &Path,
-    (params, spec): (&Params, &Spec),
+    params: &Params,
+    spec: &Spec,
     streams: Option<ChildEnds>,
     empty_mounts: Option<OwnedFd>,
     shim: &OwnedFd,

@@ -42,7 +42,8 @@ pub struct Created {
 /// An OCI runtime's message.
 pub fn create(
     dir: &Path,
-    (params, spec): (&Params, &Spec),
+    params: &Params,
+    spec: &Spec,
     streams: Option<ChildEnds>,
     empty_mounts: Option<OwnedFd>,
 ) -> Result<Created, String> {
@@ -58,13 +59,13 @@ pub fn create(
         Fork::Parent(pid) => pid,
         Fork::Child => {
             drop(ours);
-            let Err(text) = init::run(dir, (params, spec), streams, empty_mounts, &theirs);
+            let Err(text) = init::run(dir, params, spec, streams, empty_mounts, &theirs);
             exec::report_error(&theirs, &text);
             sys::exit_now(255)
         }
     };
     drop((theirs, streams));
-    let terminal = complete(dir, (params, spec), &mut pid, &ours).inspect_err(|_| {
+    let terminal = complete(dir, params, spec, &mut pid, &ours).inspect_err(|_| {
         // Fails if the process has ended.
         let _ = kill_process(pid, Signal::KILL);
     })?;
@@ -75,7 +76,8 @@ pub fn create(
 /// changes if that process hands over to a child in a shared PID namespace.
 fn complete(
     dir: &Path,
-    (params, spec): (&Params, &Spec),
+    params: &Params,
+    spec: &Spec,
     pid: &mut Pid,
     init: &OwnedFd,
 ) -> Result<Option<OwnedFd>, String> {

@@ -9,9 +9,14 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
+struct FileStart {
+    at_nanos: u64,
+    lines_before: u64,
+}
+
 pub struct LineNumbers {
     path: PathBuf,
-    files: VecDeque<(u64, u64)>,
+    files: VecDeque<FileStart>,
     max_files: usize,
     /// Lines written so far.
     lines: u64,
@@ -27,22 +32,22 @@ impl LineNumbers {
         let text = fs::read_to_string(&path).unwrap_or_default();
         let parse = |line: &str| {
             let (at, number) = line.split_once(' ')?;
-            Some((at.parse().ok()?, number.parse().ok()?))
+            Some(FileStart { at_nanos: at.parse().ok()?, lines_before: number.parse().ok()? })
         };
-        let files: VecDeque<(u64, u64)> = text.lines().filter_map(parse).collect();
-        let before = files.back().map_or(0, |(_, lines)| *lines);
+        let files: VecDeque<FileStart> = text.lines().filter_map(parse).collect();
+        let before = files.back().map_or(0, |file| file.lines_before);
         Ok(Self { path, files, max_files: max_files as usize, lines: before + count_lines(log)? })
     }
 
     /// Must be called before the first line of a file is written.
     pub fn begin_file(&mut self, at_nanos: u64) {
-        self.files.push_back((at_nanos, self.lines));
+        self.files.push_back(FileStart { at_nanos, lines_before: self.lines });
         while self.files.len() > self.max_files {
             self.files.pop_front();
         }
         let mut text = String::new();
-        for (at, lines) in &self.files {
-            let _ = writeln!(text, "{at} {lines}");
+        for FileStart { at_nanos, lines_before } in &self.files {
+            let _ = writeln!(text, "{at_nanos} {lines_before}");
         }
         // Without the file a reader still gets its lines, but not the number of those that it missed.
         let _ = fs::write(&self.path, text);

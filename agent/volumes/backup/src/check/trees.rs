@@ -20,8 +20,14 @@ pub struct TreeCheck<'a> {
 
 impl<'a> TreeCheck<'a> {
     pub fn new(session: &'a Session<'a>, index: &'a Index) -> Self {
-        let (read, marked) = Default::default();
-        Self { session, index, reader: TreeReader::new(session, index), trusted_packs: 0, read, marked }
+        Self {
+            session,
+            index,
+            reader: TreeReader::new(session, index),
+            trusted_packs: 0,
+            read: Default::default(),
+            marked: Default::default(),
+        }
     }
 
     /// Skips the trees in so many first packs of the index.

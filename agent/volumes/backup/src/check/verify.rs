@@ -16,7 +16,7 @@ pub fn verify(session: &Session, part: u32, parts: u32, progress: &Progress) -> 
     let snapshots = Snapshots::load(session)?;
     let mut found = None;
     Index::with(session, |index| {
-        found = read_packs(session, index, (part, parts), progress)?.or(found.take());
+        found = read_packs(session, index, part, parts, progress)?.or(found.take());
         let mut check = TreeCheck::new(session, index);
         snapshots.backups().iter().try_for_each(|(backup, tree)| check.walk(&backup.id, *tree))?;
         match check.unmark() {
@@ -34,7 +34,8 @@ pub fn verify(session: &Session, part: u32, parts: u32, progress: &Progress) -> 
 fn read_packs(
     session: &Session,
     index: &Index,
-    (part, parts): (u32, u32),
+    part: u32,
+    parts: u32,
     progress: &Progress,
 ) -> Result<Option<Error>, Error> {
     let known = session.seen().damaged.clone();

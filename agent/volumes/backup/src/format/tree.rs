@@ -46,8 +46,15 @@ pub struct TreeReader<'a> {
     session: &'a Session<'a>,
     index: &'a Index,
     unpacker: Unpacker<'a>,
-    /// By pack and offset; the one used last is in front.
-    windows: VecDeque<((Id, u64), Bytes)>,
+    /// The one used last is in front.
+    windows: VecDeque<Window>,
+}
+
+/// A part of a pack that was read.
+struct Window {
+    pack: Id,
+    start: u64,
+    bytes: Bytes,
 }
 
 impl TreeBuilder {
@@ -153,12 +160,12 @@ impl<'a> TreeReader<'a> {
         if blob.end() > start + WINDOW {
             return Ok((blob.offset.into(), self.session.read_pack(pack, blob.offset.into(), blob.length.into())?));
         }
-        let cached = self.windows.iter().position(|(key, _)| *key == (pack, start));
+        let cached = self.windows.iter().position(|window| window.pack == pack && window.start == start);
         let bytes = match cached.and_then(|at| self.windows.remove(at)) {
-            Some((_, bytes)) => bytes,
+            Some(window) => window.bytes,
             None => self.session.read_pack(pack, start, WINDOW.min(size - start))?,
         };
-        self.windows.push_front(((pack, start), bytes.clone()));
+        self.windows.push_front(Window { pack, start, bytes: bytes.clone() });
         self.windows.truncate(WINDOWS);
         Ok((start, bytes))
     }

@@ -40,11 +40,18 @@ pub fn keep_last_copies(
     Ok(damage)
 }
 
+/// A pack whose needed blobs move to new packs.
+pub struct DuePack<'a> {
+    pub id: Id,
+    pub needed: &'a [(BlobKind, Location)],
+    pub fate: &'a mut Fate,
+}
+
 /// Copies these blobs of these packs to new ones, which are added to `written`. A damaged pack is kept as it is,
 /// and is reported once: from then on verifications say which backups it harms.
 pub fn repack<'a>(
     session: &Session,
-    packs: impl Iterator<Item = (Id, &'a [(BlobKind, Location)], &'a mut Fate)>,
+    packs: impl Iterator<Item = DuePack<'a>>,
     written: &mut Vec<IndexedPack>,
     damage: &mut Option<Error>,
 ) -> Result<(), Error> {
@@ -52,7 +59,7 @@ pub fn repack<'a>(
     let mut store = |builder| session.write_pack(builder).map(|entry| written.push(entry));
     let mut data = PackBuilder::default();
     let mut trees = PackBuilder::default();
-    for (id, needed, fate) in packs {
+    for DuePack { id, needed, fate } in packs {
         let was_known = session.seen().damaged.contains(&id);
         let bytes = session.read_pack(id, 0, needed.iter().map(|(_, blob)| blob.end()).max().unwrap_or_default())?;
         if let Err(error) = needed.iter().try_for_each(|(_, blob)| unpacker.unpack(id, 0, &bytes, blob).map(drop)) {

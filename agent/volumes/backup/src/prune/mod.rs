@@ -81,7 +81,7 @@ fn prune_once(session: &Session, lock: &Lock, snapshots: &mut Snapshots, haste: 
     })?;
     let mut entries = Vec::new();
     let due = packs.iter().zip(&needed).zip(&mut fates).filter(|(_, fate)| **fate == Fate::Repack);
-    let due = due.map(|((pack, needed), fate)| (pack.entry.id, &needed[..], fate));
+    let due = due.map(|((pack, needed), fate)| copies::DuePack { id: pack.entry.id, needed: &needed[..], fate });
     if let Err(error) = copies::repack(session, due, &mut entries, &mut failure) {
         cancel_repack(&mut fates);
         failure = Some(error);

@@ -35,8 +35,13 @@ struct Restore<'a> {
     folders: Vec<(Vec<u8>, Attributes)>,
     /// The first name of each inode that has several, by its number and a digest of what it is.
     linked: HashMap<(u64, Id), Vec<u8>>,
-    /// From and to. They are made when the files exist.
-    links: Vec<(Vec<u8>, Vec<u8>)>,
+    /// They are made when the files exist.
+    links: Vec<HardLink>,
+}
+
+struct HardLink {
+    from: Vec<u8>,
+    to: Vec<u8>,
 }
 
 /// After a failure, `into` is removed again.
@@ -59,8 +64,18 @@ fn fill(session: &Session, index: &Index, tree: Id, into: &Path, progress: &Prog
 
     let root = &Root::open(into)?;
     let files = Files::new(session, index, root, progress);
-    let (open, open_bytes, folders, linked, links) = Default::default();
-    let mut restore = Restore { session, root, progress, trees, files, open, open_bytes, folders, linked, links };
+    let mut restore = Restore {
+        session,
+        root,
+        progress,
+        trees,
+        files,
+        open: Default::default(),
+        open_bytes: Default::default(),
+        folders: Default::default(),
+        linked: Default::default(),
+        links: Default::default(),
+    };
     restore.add(Vec::new(), &folder)?;
     restore.walk()?;
     restore.finish()?;
@@ -99,7 +114,7 @@ impl Restore<'_> {
                 Entry::Vacant(first) => _ = first.insert(path.clone()),
                 Entry::Occupied(first) => {
                     self.progress.add(node.size);
-                    self.links.push((first.get().clone(), path));
+                    self.links.push(HardLink { from: first.get().clone(), to: path });
                     return Ok(());
                 }
             }
@@ -127,7 +142,7 @@ impl Restore<'_> {
 
     fn finish(mut self) -> Result<(), Error> {
         self.files.flush()?;
-        for (from, to) in &self.links {
+        for HardLink { from, to } in &self.links {
             self.root.link(from, to).map_err(|cause| Error::disk("create", self.root.shown(to), cause))?;
         }
         // A folder comes after its content, which its mode may close.

@@ -61,8 +61,15 @@ pub fn upload<T>(
         for receiver in std::iter::repeat_n(receiver, THREADS) {
             scope.spawn(move || output.pack(&receiver).map_err(|error| session.failure.set(error)));
         }
-        let (new, batch, trees) = Default::default();
-        let mut uploader = Uploader { output, index, new, batch, batches, trees, compressor };
+        let mut uploader = Uploader {
+            output,
+            index,
+            new: Default::default(),
+            batch: Default::default(),
+            batches,
+            trees: Default::default(),
+            compressor,
+        };
         let value = produce(&mut uploader).and_then(|value| {
             uploader.send()?;
             output.store(take(&mut uploader.trees)).map(|()| value)

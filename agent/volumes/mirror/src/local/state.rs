@@ -36,6 +36,13 @@ impl Circumstances {
     }
 }
 
+/// The content of the file.
+pub struct State {
+    circumstances: Circumstances,
+    key: Key,
+    table: Table,
+}
+
 pub fn keep(dir: &Root, circumstances: &Circumstances, key: &Key, table: &Table) -> Result<(), Error> {
     let mut body = circumstances.0.to_vec();
     inventory::write(key, table, &mut body)?;
@@ -51,7 +58,7 @@ pub fn keep(dir: &Root, circumstances: &Circumstances, key: &Key, table: &Table)
 pub fn take(dir: &Root, present: impl FnOnce() -> Result<Circumstances, Error>) -> Result<Option<(Key, Table)>, Error> {
     let state = stored::read(dir, FILE, FORMAT).ok().flatten().and_then(|body| decode(&body).ok());
     let state = match state {
-        Some((circumstances, key, table)) if circumstances == present()? => Some((key, table)),
+        Some(State { circumstances, key, table }) if circumstances == present()? => Some((key, table)),
         _ => None,
     };
     if stored::remove_if_present(dir, FILE)? {
@@ -60,7 +67,7 @@ pub fn take(dir: &Root, present: impl FnOnce() -> Result<Circumstances, Error>) 
     Ok(state)
 }
 
-pub fn decode(body: &[u8]) -> Result<(Circumstances, Key, Table), Error> {
+pub fn decode(body: &[u8]) -> Result<State, Error> {
     let (digest, mut rest) = body.split_first_chunk().ok_or(Error::Invalid("the state is too short"))?;
     let (key, mut table) = inventory::read(&mut rest)?;
     let mut input = Input::new(rest);
@@ -73,5 +80,5 @@ pub fn decode(body: &[u8]) -> Result<(Circumstances, Key, Table), Error> {
         inode.allocated = input.read()?;
     }
     input.finish()?;
-    Ok((Circumstances(*digest), key, table))
+    Ok(State { circumstances: Circumstances(*digest), key, table })
 }

@@ -60,7 +60,7 @@ pub fn send(
     let ranges = match (&source.written, &mut source.traced) {
         (Some(written), _) => written.ranges(&source.table[id], &stamp),
         (None, Some(traced)) => source.write_errors.attempt(|| {
-            traced.select(kind, &handle, &status, (id, &source.table[id])).source_context("flush", &source.root, path)
+            traced.select(kind, &handle, &status, id, &source.table[id]).source_context("flush", &source.root, path)
         })?,
         (None, None) => None,
     };

@@ -161,7 +161,8 @@ impl Traced {
         kind: Pass,
         handle: &Handle,
         status: &Status,
-        (id, copy): (InodeId, &Inode),
+        id: InodeId,
+        copy: &Inode,
     ) -> io::Result<Option<Vec<Range<u64>>>> {
         let stamp = status.stamp();
         let identity = stamp.identity;

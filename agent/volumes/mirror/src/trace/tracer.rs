@@ -17,7 +17,8 @@ use super::sys::{Event, Ring};
 
 /// Bytes of all rings, and the bounds for one. A MiB holds 14,000 records.
 const RINGS: usize = 16 << 20;
-const RING: (usize, usize) = (1 << 20, 4 << 20);
+const MIN_RING: usize = 1 << 20;
+const MAX_RING: usize = 4 << 20;
 /// How long the thread outlives the last subscriber.
 const IDLE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 const ONLINE: &str = "/sys/devices/system/cpu/online";
@@ -58,7 +59,7 @@ impl Tracer {
         }
         let online = std::fs::read_to_string(ONLINE).map_err(Untraced::Forbidden)?;
         let processors = processors(&online).ok_or(Untraced::Forbidden(io::ErrorKind::InvalidData.into()))?;
-        let size = (RINGS / processors.len().next_power_of_two()).clamp(RING.0, RING.1);
+        let size = (RINGS / processors.len().next_power_of_two()).clamp(MIN_RING, MAX_RING);
         let open = |processor| {
             let open = |&(id, filter)| Event::open(u64::from(id), processor, (size / 8) as u32, filter);
             let events = filters.iter().map(open).collect::<io::Result<Vec<_>>>()?;
