@@ -18,7 +18,7 @@ use super::errors;
 use super::state::Layers;
 use super::work_dir::WorkDir;
 use crate::files::{
-    Copy, Filter, Fingerprint, KnownFiles, Source, Target, Unkeyed, Wildcards, digest, find, is_archive, owner,
+    Copy, CopyTarget, Filter, Fingerprint, KnownFiles, Source, Unkeyed, Wildcards, digest, find, is_archive, owner,
 };
 
 /// Where sources are, in a form that blocking work takes along.
@@ -243,7 +243,7 @@ impl CopyWork {
         let invalid = |text: String| Failure::Build(errors::invalid(text));
         let lower =
             Merged::open(&below.folders.0, &self.mount_point, OverlayApi::default()).map_err(ArchiveError::from)?;
-        let target = Target {
+        let target = CopyTarget {
             path: target.clone(),
             is_directory: *is_directory,
             owner: (!chown.is_empty()).then(|| owner(&lower, chown)).transpose().map_err(invalid)?,

@@ -9,7 +9,7 @@ use skep_backend::EngineError;
 use skep_backend::engine::FileAnswer;
 use skep_backend::image_transfer::Archive;
 use skep_engine::sent_files;
-use skep_engine::storage_files::{Target, Upload};
+use skep_engine::storage_files::{StoragePath, Upload};
 use skep_engine::volumes::VolumeError;
 use skep_io::thread::blocking;
 use skep_proto::model::engine::{Container, ResolvedMount};
@@ -87,7 +87,7 @@ impl NodeEngine {
     async fn change_files(
         &self,
         call: &FileCall,
-        change: impl FnOnce(Target) -> Result<(), ArchiveError> + Send + 'static,
+        change: impl FnOnce(StoragePath) -> Result<(), ArchiveError> + Send + 'static,
     ) -> Result<FileAnswer, EngineError> {
         let lock = match &call.root {
             FileRoot::Volume(name) | FileRoot::Folder(name) => Some(self.runner.lock_volume(name).await),
@@ -103,10 +103,10 @@ impl NodeEngine {
     async fn at_target<T: Send + 'static>(
         &self,
         call: &FileCall,
-        work: impl FnOnce(Target) -> Result<T, ArchiveError> + Send + 'static,
+        work: impl FnOnce(StoragePath) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, EngineError> {
         let (root, path) = self.locate_files(call).await?;
-        let done = blocking(move || work(Target::new(&root, &path)?).map_err(io::Error::other)).await;
+        let done = blocking(move || work(StoragePath::new(&root, &path)?).map_err(io::Error::other)).await;
         done.map_err(|error| refused(&error))
     }
 
@@ -125,7 +125,7 @@ impl NodeEngine {
     }
 }
 
-fn writes_to(container: &Container, target: &Target) -> bool {
+fn writes_to(container: &Container, target: &StoragePath) -> bool {
     // A monitor that has `/` mounted does not count.
     let writes = |mount: &ResolvedMount| {
         mount.writable && !is_system_path(&mount.source.to_string_lossy(), true) && target.overlaps(&mount.source)

@@ -112,7 +112,7 @@ impl Situation {
 
 /// The next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum TaskStep {
     /// Move the reported state forward.
     Report(Outcome),
     /// [`crate::executor::Executor::prepare`].
@@ -150,15 +150,15 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn of(state: TaskState) -> Step {
-        Step::Report(Self { state, exit_code: None, reason: None })
+    fn of(state: TaskState) -> TaskStep {
+        TaskStep::Report(Self { state, exit_code: None, reason: None })
     }
 }
 
 /// The next step of a task.
-pub fn step(situation: &Situation) -> Step {
+pub fn step(situation: &Situation) -> TaskStep {
     match situation.goal {
-        Goal::Gone => Step::Remove,
+        Goal::Gone => TaskStep::Remove,
         _ if situation.reached.is_terminal() => clean_up(situation),
         Goal::Shutdown => shut_down(situation),
         Goal::Ready | Goal::Running => keep_up(situation).unwrap_or_else(|| bring_up(situation)),
@@ -166,24 +166,24 @@ pub fn step(situation: &Situation) -> Step {
 }
 
 /// `None` where a task that restarts in place is like any other.
-fn keep_up(situation: &Situation) -> Option<Step> {
+fn keep_up(situation: &Situation) -> Option<TaskStep> {
     let policy = situation.in_place.as_ref()?;
     if situation.reached < TaskState::Starting {
         return None;
     }
     match &situation.containers {
         Containers::Ended(exit) => {
-            exit.cause.filter(|cause| *cause != Cause::Exited || is_restarted(policy, exit)).map(Step::Restart)
+            exit.cause.filter(|cause| *cause != Cause::Exited || is_restarted(policy, exit)).map(TaskStep::Restart)
         }
         Containers::Running(running) => match running.health {
             // Its hook after the start has failed.
             Some(HealthStatus::Unhealthy) if running.unready => None,
             Some(HealthStatus::Unhealthy) if situation.is_dispensable && policy.condition != RestartCondition::None => {
-                Some(Step::Recycle)
+                Some(TaskStep::Recycle)
             }
-            Some(HealthStatus::Starting | HealthStatus::Unhealthy) => Some(Step::Wait),
+            Some(HealthStatus::Starting | HealthStatus::Unhealthy) => Some(TaskStep::Wait),
             _ if situation.may_serve() && situation.reached < TaskState::Running => None,
-            Some(HealthStatus::Healthy) | None => (situation.ports != Ports::Open).then_some(Step::Probe),
+            Some(HealthStatus::Healthy) | None => (situation.ports != Ports::Open).then_some(TaskStep::Probe),
         },
         Containers::Absent => Some(Outcome::of(TaskState::Shutdown)),
         Containers::Created => None,
@@ -201,25 +201,25 @@ fn is_restarted(policy: &RestartPolicy, exit: &Exit) -> bool {
     }
 }
 
-fn clean_up(situation: &Situation) -> Step {
+fn clean_up(situation: &Situation) -> TaskStep {
     match situation.containers {
-        Containers::Running(_) => Step::Stop,
-        Containers::Absent | Containers::Created | Containers::Ended(_) if situation.released => Step::Idle,
-        Containers::Absent | Containers::Created | Containers::Ended(_) => Step::Release,
+        Containers::Running(_) => TaskStep::Stop,
+        Containers::Absent | Containers::Created | Containers::Ended(_) if situation.released => TaskStep::Idle,
+        Containers::Absent | Containers::Created | Containers::Ended(_) => TaskStep::Release,
     }
 }
 
-fn shut_down(situation: &Situation) -> Step {
+fn shut_down(situation: &Situation) -> TaskStep {
     match &situation.containers {
-        Containers::Running(_) => Step::Stop,
+        Containers::Running(_) => TaskStep::Stop,
         Containers::Absent | Containers::Created => Outcome::of(TaskState::Shutdown),
         Containers::Ended(exit) => {
-            Step::Report(Outcome { state: TaskState::Shutdown, exit_code: Some(exit.code), reason: None })
+            TaskStep::Report(Outcome { state: TaskState::Shutdown, exit_code: Some(exit.code), reason: None })
         }
     }
 }
 
-fn bring_up(situation: &Situation) -> Step {
+fn bring_up(situation: &Situation) -> TaskStep {
     let Situation { goal, reached, ref containers, prepared, .. } = *situation;
     let is_early = situation.connects_at_start && goal == Goal::Ready;
     match containers {
@@ -227,36 +227,36 @@ fn bring_up(situation: &Situation) -> Step {
         Containers::Ended(exit) => {
             let reason = reason_of_end(situation, exit);
             let state = if reason.is_none() { TaskState::Complete } else { TaskState::Failed };
-            Step::Report(Outcome { state, exit_code: Some(exit.code), reason })
+            TaskStep::Report(Outcome { state, exit_code: Some(exit.code), reason })
         }
         // The exit is reported as a failure, see `failure`.
-        Containers::Running(running) if running.health == Some(HealthStatus::Unhealthy) => Step::Stop,
+        Containers::Running(running) if running.health == Some(HealthStatus::Unhealthy) => TaskStep::Stop,
         // An earlier process prepared the task. This one must prepare it again for the containers that start later.
-        Containers::Running(running) if running.unfinished && !prepared => Step::Prepare,
+        Containers::Running(running) if running.unfinished && !prepared => TaskStep::Prepare,
         Containers::Running(running) if reached < TaskState::Running => match running.health {
             Some(HealthStatus::Starting) if reached < TaskState::Starting => Outcome::of(TaskState::Starting),
-            Some(HealthStatus::Starting) => Step::Wait,
+            Some(HealthStatus::Starting) => TaskStep::Wait,
             // It is reported as failed after its end, so that no replacement shares its volumes.
-            _ if matches!(situation.ports, Ports::Closed(_)) && !situation.holds_data => Step::Stop,
+            _ if matches!(situation.ports, Ports::Closed(_)) && !situation.holds_data => TaskStep::Stop,
             _ if !situation.may_serve() && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
-            _ if !situation.may_serve() => Step::Probe,
+            _ if !situation.may_serve() => TaskStep::Probe,
             Some(HealthStatus::Healthy | HealthStatus::Unhealthy) | None => Outcome::of(TaskState::Running),
         },
-        Containers::Running(_) => Step::Wait,
+        Containers::Running(_) => TaskStep::Wait,
         Containers::Absent | Containers::Created if was_started(containers, reached) => {
             let reason = Some(Reason::other("the task's containers are gone from its node"));
-            Step::Report(Outcome { state: TaskState::Failed, exit_code: None, reason })
+            TaskStep::Report(Outcome { state: TaskState::Failed, exit_code: None, reason })
         }
         _ if reached < TaskState::Accepted => Outcome::of(TaskState::Accepted),
         _ if reached < TaskState::Preparing => Outcome::of(TaskState::Preparing),
-        _ if !prepared => Step::Prepare,
+        _ if !prepared => TaskStep::Prepare,
         Containers::Absent if is_early && reached < TaskState::Ready => Outcome::of(TaskState::Ready),
-        Containers::Absent if is_early => Step::Idle,
-        Containers::Absent => Step::Create,
+        Containers::Absent if is_early => TaskStep::Idle,
+        Containers::Absent => TaskStep::Create,
         Containers::Created if reached < TaskState::Ready => Outcome::of(TaskState::Ready),
-        Containers::Created if goal == Goal::Ready => Step::Idle,
+        Containers::Created if goal == Goal::Ready => TaskStep::Idle,
         Containers::Created if reached < TaskState::Starting => Outcome::of(TaskState::Starting),
-        Containers::Created => Step::Start,
+        Containers::Created => TaskStep::Start,
     }
 }
 
@@ -335,12 +335,12 @@ mod tests {
         }
     }
 
-    fn report(state: TaskState) -> Step {
+    fn report(state: TaskState) -> TaskStep {
         Outcome::of(state)
     }
 
-    fn report_exit(state: TaskState, code: i32, reason: Option<Reason>) -> Step {
-        Step::Report(Outcome { state, exit_code: Some(code), reason })
+    fn report_exit(state: TaskState, code: i32, reason: Option<Reason>) -> TaskStep {
+        TaskStep::Report(Outcome { state, exit_code: Some(code), reason })
     }
 
     fn exited(exit_code: i32) -> Option<Reason> {
@@ -352,7 +352,7 @@ mod tests {
         let late =
             |goal, reached| step(&Situation { connects_at_start: true, ..at(goal, Containers::Absent, reached) });
         assert_eq!(late(Goal::Ready, Preparing), report(Ready));
-        assert_eq!((late(Goal::Ready, Ready), late(Goal::Running, Ready)), (Step::Idle, Step::Create));
+        assert_eq!((late(Goal::Ready, Ready), late(Goal::Running, Ready)), (TaskStep::Idle, TaskStep::Create));
     }
 
     #[test]
@@ -367,13 +367,13 @@ mod tests {
     fn the_table() {
         use Containers::{Absent, Created};
         let rows = [
-            (at(Goal::Gone, running(), Running), Step::Remove),
-            (at(Goal::Gone, Absent, Assigned), Step::Remove),
-            (at(Goal::Running, running(), Failed), Step::Stop),
-            (at(Goal::Shutdown, ended(0), Shutdown), Step::Release),
-            (at(Goal::Shutdown, Created, Shutdown), Step::Release),
-            (at(Goal::Shutdown, running(), Running), Step::Stop),
-            (at(Goal::Shutdown, running(), Starting), Step::Stop),
+            (at(Goal::Gone, running(), Running), TaskStep::Remove),
+            (at(Goal::Gone, Absent, Assigned), TaskStep::Remove),
+            (at(Goal::Running, running(), Failed), TaskStep::Stop),
+            (at(Goal::Shutdown, ended(0), Shutdown), TaskStep::Release),
+            (at(Goal::Shutdown, Created, Shutdown), TaskStep::Release),
+            (at(Goal::Shutdown, running(), Running), TaskStep::Stop),
+            (at(Goal::Shutdown, running(), Starting), TaskStep::Stop),
             (at(Goal::Shutdown, Absent, Preparing), report(Shutdown)),
             (at(Goal::Shutdown, Created, Ready), report(Shutdown)),
             (at(Goal::Shutdown, ended(137), Running), report_exit(Shutdown, 137, None)),
@@ -382,17 +382,17 @@ mod tests {
             (at(Goal::Ready, ended(3), Starting), report_exit(Failed, 3, exited(3))),
             (at(Goal::Running, running(), Starting), report(Running)),
             (at(Goal::Running, running(), Accepted), report(Running)),
-            (at(Goal::Running, running(), Running), Step::Wait),
+            (at(Goal::Running, running(), Running), TaskStep::Wait),
             (at(Goal::Running, Absent, Assigned), report(Accepted)),
             (at(Goal::Running, Absent, Accepted), report(Preparing)),
-            (Situation { prepared: false, ..at(Goal::Running, Absent, Preparing) }, Step::Prepare),
-            (at(Goal::Running, Absent, Preparing), Step::Create),
+            (Situation { prepared: false, ..at(Goal::Running, Absent, Preparing) }, TaskStep::Prepare),
+            (at(Goal::Running, Absent, Preparing), TaskStep::Create),
             (at(Goal::Ready, Created, Preparing), report(Ready)),
-            (at(Goal::Ready, Created, Ready), Step::Idle),
+            (at(Goal::Ready, Created, Ready), TaskStep::Idle),
             (at(Goal::Running, Created, Ready), report(Starting)),
-            (at(Goal::Running, Created, Starting), Step::Start),
-            (Situation { prepared: false, ..at(Goal::Running, Created, Starting) }, Step::Prepare),
-            (Situation { released: true, ..at(Goal::Shutdown, Absent, Shutdown) }, Step::Idle),
+            (at(Goal::Running, Created, Starting), TaskStep::Start),
+            (Situation { prepared: false, ..at(Goal::Running, Created, Starting) }, TaskStep::Prepare),
+            (Situation { released: true, ..at(Goal::Shutdown, Absent, Shutdown) }, TaskStep::Idle),
         ];
         for (situation, expected) in rows {
             assert_eq!(step(&situation), expected, "{situation:?}");
@@ -402,7 +402,7 @@ mod tests {
     #[test]
     fn a_started_task_without_containers_has_failed_and_is_not_started_again() {
         for reached in [Starting, Running] {
-            let Step::Report(outcome) = step(&at(Goal::Running, Containers::Absent, reached)) else { panic!() };
+            let TaskStep::Report(outcome) = step(&at(Goal::Running, Containers::Absent, reached)) else { panic!() };
             assert_eq!(outcome.state, Failed);
         }
     }
@@ -411,13 +411,13 @@ mod tests {
     fn a_task_is_running_once_it_is_healthy_and_is_stopped_when_unhealthy() {
         use HealthStatus::{Healthy, Starting as Unknown, Unhealthy};
         let next = |health, reached| step(&at(Goal::Running, with_health(health), reached));
-        assert_eq!(next(Unknown, Starting), Step::Wait);
+        assert_eq!(next(Unknown, Starting), TaskStep::Wait);
         assert_eq!(next(Unknown, Ready), report(Starting));
         assert_eq!(next(Healthy, Starting), report(Running));
         // After a restart of the daemon the health is unknown at first; a running task stays running.
-        assert_eq!((next(Unknown, Running), next(Healthy, Running)), (Step::Wait, Step::Wait));
+        assert_eq!((next(Unknown, Running), next(Healthy, Running)), (TaskStep::Wait, TaskStep::Wait));
         for reached in [Starting, Running] {
-            assert_eq!(next(Unhealthy, reached), Step::Stop);
+            assert_eq!(next(Unhealthy, reached), TaskStep::Stop);
             for code in [0, 137] {
                 let exit = Exit { code, unhealthy: true, ..Exit::default() };
                 let step = step(&at(Goal::Running, Containers::Ended(exit), reached));
@@ -432,14 +432,14 @@ mod tests {
     #[test]
     fn a_routed_task_without_a_health_check_is_running_once_it_listens() {
         let next = |ports, containers, reached| step(&Situation { ports, ..at(Goal::Running, containers, reached) });
-        assert_eq!(next(Ports::Awaited(80), running(), Starting), Step::Probe);
+        assert_eq!(next(Ports::Awaited(80), running(), Starting), TaskStep::Probe);
         assert_eq!(next(Ports::Open, running(), Starting), report(Running));
-        assert_eq!(next(Ports::Awaited(80), with_health(HealthStatus::Healthy), Starting), Step::Probe);
+        assert_eq!(next(Ports::Awaited(80), with_health(HealthStatus::Healthy), Starting), TaskStep::Probe);
         // After a restart of the daemon.
-        assert_eq!(next(Ports::Awaited(80), running(), Running), Step::Wait);
+        assert_eq!(next(Ports::Awaited(80), running(), Running), TaskStep::Wait);
         assert_eq!(next(Ports::Awaited(80), ended(0), Running), report_exit(Complete, 0, None));
         let late = Reason::NotListening { port: 80, seconds: 180, has_ended: false };
-        assert_eq!(next(Ports::Closed(late.clone()), running(), Starting), Step::Stop);
+        assert_eq!(next(Ports::Closed(late.clone()), running(), Starting), TaskStep::Stop);
         assert_eq!(next(Ports::Closed(late.clone()), ended(0), Starting), report_exit(Failed, 0, Some(late)));
         let early = Reason::NotListening { port: 80, seconds: 0, has_ended: true };
         assert_eq!(next(Ports::Awaited(80), ended(0), Starting), report_exit(Failed, 0, Some(early)));
@@ -451,13 +451,13 @@ mod tests {
         let running =
             crate::executor::Running { health: Some(HealthStatus::Starting), unfinished: true, ..Default::default() };
         let at = |prepared| Situation { prepared, ..at(Goal::Running, Containers::Running(running.clone()), Starting) };
-        assert_eq!((step(&at(false)), step(&at(true))), (Step::Prepare, Step::Wait));
+        assert_eq!((step(&at(false)), step(&at(true))), (TaskStep::Prepare, TaskStep::Wait));
     }
 
     #[test]
     fn an_exit_with_an_error_is_a_failure_with_any_code() {
         let exit = Exit { error: "shim died".into(), ..Exit::default() };
-        let Step::Report(outcome) = step(&at(Goal::Running, Containers::Ended(exit), Running)) else { panic!() };
+        let TaskStep::Report(outcome) = step(&at(Goal::Running, Containers::Ended(exit), Running)) else { panic!() };
         assert_eq!(outcome.state, Failed);
     }
 
@@ -490,14 +490,14 @@ mod tests {
     proptest! {
         #[test]
         fn a_reported_state_never_goes_backwards(situation in situations()) {
-            if let Step::Report(outcome) = step(&situation) {
+            if let TaskStep::Report(outcome) = step(&situation) {
                 prop_assert!(outcome.state > situation.reached);
             }
         }
 
         #[test]
         fn containers_start_only_for_the_goal_running_after_starting_was_reported(situation in situations()) {
-            if step(&situation) == Step::Start {
+            if step(&situation) == TaskStep::Start {
                 prop_assert_eq!(situation.goal, Goal::Running);
                 prop_assert_eq!(situation.reached, Starting);
                 prop_assert_eq!(situation.containers, Containers::Created);
@@ -510,14 +510,14 @@ mod tests {
             let mut now = situation;
             for _ in 0..12 {
                 match step(&now) {
-                    Step::Report(outcome) => now.reached = outcome.state,
-                    Step::Prepare => now.prepared = true,
-                    Step::Create => now.containers = Containers::Created,
-                    Step::Start | Step::Restart(_) | Step::Recycle => now.containers = running(),
-                    Step::Probe => now.ports = Ports::Open,
-                    Step::Stop => now.containers = ended(137),
-                    Step::Release => now.released = true,
-                    Step::Wait | Step::Idle | Step::Remove => return Ok(()),
+                    TaskStep::Report(outcome) => now.reached = outcome.state,
+                    TaskStep::Prepare => now.prepared = true,
+                    TaskStep::Create => now.containers = Containers::Created,
+                    TaskStep::Start | TaskStep::Restart(_) | TaskStep::Recycle => now.containers = running(),
+                    TaskStep::Probe => now.ports = Ports::Open,
+                    TaskStep::Stop => now.containers = ended(137),
+                    TaskStep::Release => now.released = true,
+                    TaskStep::Wait | TaskStep::Idle | TaskStep::Remove => return Ok(()),
                 }
             }
             prop_assert!(false, "does not settle: {:?}", now);

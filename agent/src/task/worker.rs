@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::ports;
-use super::step::{self, Goal, Outcome, Ports, Situation, Step};
+use super::step::{self, Goal, Outcome, Ports, Situation, TaskStep};
 use crate::executor::Running;
 use crate::executor::{Containers, Executor, ExecutorError, Exit, Seen, TaskUnit, Writer};
 use crate::reports::Reports;
@@ -126,22 +126,22 @@ impl Worker {
             let step = step::step(&self.situation);
             debug!(task.id = %self.unit.task.id, ?step, "next step");
             match step {
-                Step::Report(outcome) => self.report(outcome).await,
-                Step::Prepare => self.prepare().await,
-                Step::Create => self.create().await,
-                Step::Start => self.start().await,
-                Step::Restart(cause) => self.restart(cause).await,
-                Step::Recycle => self.recycle().await,
-                Step::Wait => self.wait().await,
-                Step::Probe => self.probe().await,
-                Step::Stop => self.stop().await,
-                Step::Release => self.release().await,
-                Step::Remove => {
+                TaskStep::Report(outcome) => self.report(outcome).await,
+                TaskStep::Prepare => self.prepare().await,
+                TaskStep::Create => self.create().await,
+                TaskStep::Start => self.start().await,
+                TaskStep::Restart(cause) => self.restart(cause).await,
+                TaskStep::Recycle => self.recycle().await,
+                TaskStep::Wait => self.wait().await,
+                TaskStep::Probe => self.probe().await,
+                TaskStep::Stop => self.stop().await,
+                TaskStep::Release => self.release().await,
+                TaskStep::Remove => {
                     if self.remove().await {
                         return;
                     }
                 }
-                Step::Idle => {
+                TaskStep::Idle => {
                     if self.goal.changed().await.is_err() {
                         return;
                     }

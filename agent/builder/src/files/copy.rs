@@ -22,7 +22,7 @@ const SET_GROUP: u32 = 0o2000;
 
 /// Where sources go, and how.
 #[derive(Debug, Clone, Default)]
-pub struct Target {
+pub struct CopyTarget {
     /// Absolute path.
     pub path: String,
     /// Sources go below it even if it does not exist yet.
@@ -43,7 +43,7 @@ pub struct Target {
 pub struct Copy<'a> {
     /// The files of the layers below.
     pub lower: &'a Merged,
-    pub target: &'a Target,
+    pub target: &'a CopyTarget,
     /// Fails to cancel the copy.
     pub go_on: &'a dyn Fn() -> io::Result<()>,
 }
@@ -79,7 +79,7 @@ pub fn make_directories(
     at: i64,
     out: &mut dyn Write,
 ) -> Result<(), ArchiveError> {
-    let target = Target { owner, ..Target::default() };
+    let target = CopyTarget { owner, ..CopyTarget::default() };
     let copy = Copy { lower, target: &target, go_on: &|| Ok(()) };
     let mut layer = Layer::new(&copy, out, at);
     for path in paths {
@@ -191,7 +191,7 @@ impl Copy<'_> {
         make_directories(self.lower, std::slice::from_ref(&self.target.path), self.target.owner, at, &mut directory)?;
         directory.rewind()?;
         into(directory, b"", None)?;
-        let target = Target { is_directory: true, ..self.target.clone() };
+        let target = CopyTarget { is_directory: true, ..self.target.clone() };
         for source in sources {
             if is_archive(&source.node) {
                 if !self.target.filter.excludes(source, b"") {
@@ -338,7 +338,7 @@ mod tests {
     use crate::files::{Wildcards, find};
 
     /// Paths in the layer with kind, mode, owner and content.
-    fn copied(lower: &Path, from: &Path, patterns: &[&str], target: Target) -> Result<Vec<String>, String> {
+    fn copied(lower: &Path, from: &Path, patterns: &[&str], target: CopyTarget) -> Result<Vec<String>, String> {
         let lower = Merged::open(&[lower.to_owned()], lower, OverlayApi::default()).unwrap();
         let root = open_folder(from).unwrap();
         let found = |pattern: &&str| find(&root, pattern, Wildcards::Names, &Ignore::default()).unwrap();
@@ -357,8 +357,8 @@ mod tests {
         Ok(shown)
     }
 
-    fn to(path: &str) -> Target {
-        Target { path: path.to_owned(), is_directory: path.ends_with('/'), ..Target::default() }
+    fn to(path: &str) -> CopyTarget {
+        CopyTarget { path: path.to_owned(), is_directory: path.ends_with('/'), ..CopyTarget::default() }
     }
 
     fn tree(files: &[&str]) -> tempfile::TempDir {
@@ -395,14 +395,14 @@ mod tests {
         let lower = tree(&[]);
         let from = tree(&["d/e/c", "d/x.md"]);
         let copied = |target| copied(lower.path(), from.path(), &["d/./e", "d/x.md"], target).unwrap().join("|");
-        let owned = Target { owner: Some((5, 6)), mode: Some("600".parse().unwrap()), ..to("/n/") };
+        let owned = CopyTarget { owner: Some((5, 6)), mode: Some("600".parse().unwrap()), ..to("/n/") };
         assert_eq!(copied(owned), "n/ 600 5:6|n/c 600 5:6 d/e/c|n/x.md 600 5:6 d/x.md");
-        let parents = Target { parents: true, ..to("/n/") };
+        let parents = CopyTarget { parents: true, ..to("/n/") };
         assert_eq!(copied(parents), "n/ 755 0:0|n/e/ 755 0:0|n/e/c 644 0:0 d/e/c|n/d/ 755 0:0|n/d/x.md 644 0:0 d/x.md");
         let filter = Filter { exclude: Ignore::new(&["c".into()]).unwrap(), ..Filter::default() };
-        assert_eq!(copied(Target { filter, ..to("/n/") }), "n/ 755 0:0|n/x.md 644 0:0 d/x.md");
+        assert_eq!(copied(CopyTarget { filter, ..to("/n/") }), "n/ 755 0:0|n/x.md 644 0:0 d/x.md");
         let filter = Filter { ignore: Ignore::new(&["d/*\n!d/e".into(), "d/x*".into()]).unwrap(), ..Filter::default() };
-        assert_eq!(copied(Target { filter, ..to("/n/") }), "n/ 755 0:0|n/c 644 0:0 d/e/c");
+        assert_eq!(copied(CopyTarget { filter, ..to("/n/") }), "n/ 755 0:0|n/c 644 0:0 d/e/c");
     }
 
     #[test]

@@ -15,7 +15,7 @@ mod mounted;
 mod sources;
 
 pub use cache::{Cache, CacheEntry, Folder, NewEntry, Prune};
-pub use copy::{Copy, Target, fixed_owner, is_archive, make_directories, owner};
+pub use copy::{Copy, CopyTarget, fixed_owner, is_archive, make_directories, owner};
 pub use digest::{Fingerprint, Unkeyed, digest};
 pub use git::{GitAccess, SshKey, fetch_git};
 pub use git_branch::{Checkout, branch_head, fetch_branch, other_branches};

@@ -30,12 +30,12 @@ const ALIASES: &str = "network-scoped alias is supported only for containers in 
 const LINKS: &str = "links to containers on the default bridge are made with the container: use docker run --link";
 
 /// The network that a client named.
-enum Target {
+enum NetworkTarget {
     Local(LocalNetwork),
     Cluster(Network),
 }
 
-impl Target {
+impl NetworkTarget {
     fn name(&self) -> &str {
         match self {
             Self::Local(network) => &network.name,
@@ -91,20 +91,20 @@ fn linked_overlay<'a>(
 }
 
 /// Whether the network may be joined with these settings.
-fn check_target(target: &Target, endpoint: &NetworkEndpoint) -> Result<(), EngineError> {
+fn check_target(target: &NetworkTarget, endpoint: &NetworkEndpoint) -> Result<(), EngineError> {
     let invalid = |text: &str| Err(EngineError::Invalid(text.to_owned()));
     match target {
-        Target::Local(network) if network.name == HOST => invalid(NODES_OWN),
-        Target::Local(network) if network.name == NONE => invalid(PRIVATE),
-        Target::Local(network) if network.name == BRIDGE && !endpoint.aliases.is_empty() => invalid(ALIASES),
-        Target::Local(network) if network.name == BRIDGE && !endpoint.links.is_empty() => invalid(LINKS),
-        Target::Cluster(network) if !network.spec.attachable => {
+        NetworkTarget::Local(network) if network.name == HOST => invalid(NODES_OWN),
+        NetworkTarget::Local(network) if network.name == NONE => invalid(PRIVATE),
+        NetworkTarget::Local(network) if network.name == BRIDGE && !endpoint.aliases.is_empty() => invalid(ALIASES),
+        NetworkTarget::Local(network) if network.name == BRIDGE && !endpoint.links.is_empty() => invalid(LINKS),
+        NetworkTarget::Cluster(network) if !network.spec.attachable => {
             let name = &network.spec.annotations.name;
             Err(EngineError::Forbidden(format!(
                 "Could not attach to network {name}: network {name} not manually attachable"
             )))
         }
-        Target::Local(_) | Target::Cluster(_) => Ok(()),
+        NetworkTarget::Local(_) | NetworkTarget::Cluster(_) => Ok(()),
     }
 }
 
@@ -129,23 +129,23 @@ impl NodeEngine {
         reference: &str,
         config: &ContainerConfig,
         local: &[LocalNetwork],
-    ) -> Result<Target, EngineError> {
+    ) -> Result<NetworkTarget, EngineError> {
         if let Some(network) = self.shadowed_overlay(reference, local).await? {
-            return Ok(Target::Cluster(network));
+            return Ok(NetworkTarget::Cluster(network));
         }
         if let Some(bridge) = plan::find(local, reference) {
-            let target = Target::Local(bridge.clone());
+            let target = NetworkTarget::Local(bridge.clone());
             let is_meant = bridge.name != reference
                 || config.spec.labels.get(PROJECT_LABEL) == bridge.labels.get(PROJECT_LABEL)
                 || !self.positions(&target, &own_networks(config)?, local).await?.is_empty();
             return Ok(if is_meant {
                 target
             } else {
-                self.network_behind(bridge).await.map_or(target, Target::Cluster)
+                self.network_behind(bridge).await.map_or(target, NetworkTarget::Cluster)
             });
         }
         let found = self.find_overlay(reference).await?;
-        found.map(Target::Cluster).ok_or_else(|| EngineError::NoSuchNetwork(reference.to_owned()))
+        found.map(NetworkTarget::Cluster).ok_or_else(|| EngineError::NoSuchNetwork(reference.to_owned()))
     }
 
     async fn find_overlay(&self, reference: &str) -> Result<Option<Network>, EngineError> {
@@ -155,15 +155,15 @@ impl NodeEngine {
     /// Which endpoints name `target`. A prefix of its id does not if another network has that name.
     async fn positions(
         &self,
-        target: &Target,
+        target: &NetworkTarget,
         endpoints: &[NetworkEndpoint],
         local: &[LocalNetwork],
     ) -> Result<Vec<usize>, EngineError> {
         let mut positions = Vec::new();
         for (at, NetworkEndpoint { network: reference, .. }) in endpoints.iter().enumerate() {
             let is_target = match (target, plan::find(local, reference)) {
-                (Target::Local(network), Some(bridge)) => bridge.id == network.id,
-                (Target::Cluster(network), None) if network.id.to_string().starts_with(reference) => {
+                (NetworkTarget::Local(network), Some(bridge)) => bridge.id == network.id,
+                (NetworkTarget::Cluster(network), None) if network.id.to_string().starts_with(reference) => {
                     self.find_overlay(reference).await?.is_some_and(|found| found.id == network.id)
                 }
                 _ => reference == target.name(),
@@ -208,8 +208,8 @@ impl NodeEngine {
         self.keep_fixed_addresses(&config);
         let _attaching = self.lock_attachments(&config, &local).await;
         let joined = match &target {
-            Target::Local(_) => None,
-            Target::Cluster(network) => {
+            NetworkTarget::Local(_) => None,
+            NetworkTarget::Cluster(network) => {
                 let hostname = &container.process.hostname;
                 Some(self.attach_to_network(&config, hostname, &endpoint, network.id).await?)
             }
@@ -247,12 +247,12 @@ impl NodeEngine {
             None => {
                 let target = self.target(reference, &container.config, &local).await?;
                 // A bridge and an overlay may have the same name.
-                let wants_bridge = matches!(target, Target::Local(_));
+                let wants_bridge = matches!(target, NetworkTarget::Local(_));
                 let named = self.positions(&target, &endpoints, &local).await?;
                 (named.into_iter().find(|&at| is_bridge(&endpoints[at]) == wants_bridge), Some(target))
             }
         };
-        let name = target.as_ref().map_or(reference, Target::name).to_owned();
+        let name = target.as_ref().map_or(reference, NetworkTarget::name).to_owned();
         // Terraform looks for these words.
         let not_connected = || EngineError::Conflict(format!("container {id} is not connected to the network {name}"));
         let gone = endpoints.remove(at.ok_or_else(not_connected)?);
@@ -318,10 +318,10 @@ impl NodeEngine {
         Ok(after)
     }
 
-    fn publish_target(&self, action: &str, id: ContainerId, target: &Target) {
+    fn publish_target(&self, action: &str, id: ContainerId, target: &NetworkTarget) {
         match target {
-            Target::Local(network) => self.publish_connection(action, id, network),
-            Target::Cluster(network) => {
+            NetworkTarget::Local(network) => self.publish_connection(action, id, network),
+            NetworkTarget::Cluster(network) => {
                 self.publish_overlay(action, id, &network.id.to_string(), &network.spec.annotations.name);
             }
         }

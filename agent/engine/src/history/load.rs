@@ -25,7 +25,7 @@ pub struct LoadKey {
 
 /// The sums of the current step.
 #[derive(Default)]
-pub struct Step {
+pub struct StepSums {
     /// Its beginning, in seconds.
     at: u64,
     samples: u64,
@@ -47,7 +47,7 @@ struct Stored {
     requests: Vec<(String, String, Counts)>,
 }
 
-impl Step {
+impl StepSums {
     fn stored(&self) -> Vec<Stored> {
         let mut nodes = BTreeMap::<&String, Stored>::new();
         for (LoadKey { node_id: node, stack, service }, sum) in &self.sums {
@@ -79,7 +79,7 @@ impl History {
         let ended = if step.at == at {
             Vec::new()
         } else {
-            std::mem::replace(&mut *step, Step { at, ..Step::default() }).stored()
+            std::mem::replace(&mut *step, StepSums { at, ..StepSums::default() }).stored()
         };
         step.samples += 1;
         for (key, counts) in std::mem::take(&mut *self.answered.lock()) {

@@ -89,7 +89,7 @@ pub struct History {
     catalog: Mutex<Option<Catalog>>,
     /// Held while a file of failures changes.
     failure_files: Mutex<()>,
-    step: Mutex<load::Step>,
+    step: Mutex<load::StepSums>,
     /// The requests since the last measurement.
     answered: Mutex<BTreeMap<LoadKey, Counts>>,
     searches: Arc<Semaphore>,

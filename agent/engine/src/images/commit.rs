@@ -53,7 +53,7 @@ pub struct NewLayer {
 
 /// A step in the history (OCI image-spec, config.md).
 #[derive(Serialize)]
-struct Step<'a> {
+struct HistoryEntry<'a> {
     created: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     created_by: &'a str,
@@ -145,7 +145,7 @@ impl Images {
         }
         let now = i64::try_from((self.0.clock)().0).unwrap_or(i64::MAX);
         let created = jiff::Timestamp::from_millisecond(now).unwrap_or(jiff::Timestamp::MAX).to_string();
-        let step = Step {
+        let step = HistoryEntry {
             created: &created,
             created_by: &commit.created_by,
             author: &commit.author,

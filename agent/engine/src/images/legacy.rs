@@ -53,7 +53,7 @@ impl Images {
         &self,
         files: &mut Files,
         top: &str,
-        steps: &mut HashMap<String, Step>,
+        steps: &mut HashMap<String, LegacyLayer>,
         lease: &Lease,
     ) -> Result<PendingImage, ImageError> {
         let mut chain = Vec::new();
@@ -68,7 +68,7 @@ impl Images {
             let parent = steps[&id].parent.clone();
             chain.insert(0, std::mem::replace(&mut id, parent));
         }
-        let chain: Vec<&Step> = chain.iter().map(|id| &steps[id]).collect();
+        let chain: Vec<&LegacyLayer> = chain.iter().map(|id| &steps[id]).collect();
         let layers: Vec<Descriptor> = chain.iter().filter_map(|step| step.layer.clone()).collect();
         let blobs: Vec<Digest> = layers.iter().map(|layer| layer.digest).collect();
         let mut document = self.legacy_json(files, top)?;
@@ -82,7 +82,7 @@ impl Images {
         Ok(PendingImage { id, manifest, index: None, blobs, document })
     }
 
-    fn legacy_step(&self, files: &mut Files, id: &str, lease: &Lease) -> Result<Step, ImageError> {
+    fn legacy_step(&self, files: &mut Files, id: &str, lease: &Lease) -> Result<LegacyLayer, ImageError> {
         let old = Value::Object(self.legacy_json(files, id)?);
         let path = format!("{id}/layer.tar");
         let (digest, size) =
@@ -90,7 +90,7 @@ impl Images {
         let words = old["container_config"]["Cmd"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let command: String = words.collect::<Vec<_>>().join(" ").chars().take(4096).collect();
         let created: String = old["created"].as_str().unwrap_or_default().chars().take(64).collect();
-        Ok(Step {
+        Ok(LegacyLayer {
             parent: old["parent"].as_str().unwrap_or_default().to_owned(),
             // These layers are never compressed.
             layer: (size > 0).then(|| Descriptor::new(OCI_LAYER, digest, size)),
@@ -105,7 +105,7 @@ impl Images {
     }
 }
 
-struct Step {
+struct LegacyLayer {
     /// Empty for none.
     parent: String,
     layer: Option<Descriptor>,

@@ -26,9 +26,9 @@ const MAX_NAMES: usize = 128 << 20;
 
 /// An absolute path without links.
 #[derive(Debug, Clone)]
-pub struct Target(PathBuf);
+pub struct StoragePath(PathBuf);
 
-impl Target {
+impl StoragePath {
     /// The links in `root` are followed, as by a mount.
     pub fn new(root: &Path, below: &str) -> io::Result<Self> {
         Ok(Self(root.canonicalize()?.join(clean_relative(below)).components().collect()))

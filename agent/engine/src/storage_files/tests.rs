@@ -20,13 +20,13 @@ fn archive(path: &Path) -> Vec<u8> {
 }
 
 fn put(root: &TempDir, path: &str, archive: &[u8]) -> Result<(), ArchiveError> {
-    let target = Target::new(root.path(), path)?;
+    let target = StoragePath::new(root.path(), path)?;
     let markers = tree(&[]);
     Upload::receive(&target, archive, markers.path())?.commit(&target, false)
 }
 
 fn listed(root: &TempDir, path: &str) -> Vec<String> {
-    Target::new(root.path(), path).unwrap().list().unwrap().into_iter().map(|entry| entry.name).collect()
+    StoragePath::new(root.path(), path).unwrap().list().unwrap().into_iter().map(|entry| entry.name).collect()
 }
 
 fn read(root: &TempDir, path: &str) -> String {
@@ -63,14 +63,14 @@ fn no_link_leads_out_of_the_storage() {
     let local = tree(&[("a", ""), ("out/key", "x")]);
     symlink(outside.path(), root.path().join("out")).unwrap();
     symlink(outside.path().join("key"), root.path().join("file")).unwrap();
-    let through = Target::new(root.path(), "out/key").unwrap();
+    let through = StoragePath::new(root.path(), "out/key").unwrap();
     assert!(through.list().is_err() && through.clear(true).is_err());
     assert!(put(&root, "", &archive(local.path())).is_err());
     let file = archive(&local.path().join("out/key"));
     assert!(put(&root, "out/key", &file).is_err());
     put(&root, "file", &file).unwrap();
     assert_eq!(listed(&root, "../.."), [".", "file", "out"]);
-    Target::new(root.path(), "").unwrap().clear(true).unwrap();
+    StoragePath::new(root.path(), "").unwrap().clear(true).unwrap();
     assert_eq!((read(&outside, "key"), listed(&root, "").len()), ("secret".into(), 1));
 }
 
@@ -79,7 +79,7 @@ fn only_the_stage_of_an_abandoned_upload_is_removed() {
     let root = tree(&[("dead/.skep-upload/a", ""), ("dead/b", ""), ("live/c", "")]);
     let markers = tree(&[]);
     symlink(root.path().canonicalize().unwrap().join("dead"), markers.path().join("1")).unwrap();
-    let target = Target::new(root.path(), "live/c").unwrap();
+    let target = StoragePath::new(root.path(), "live/c").unwrap();
     let live = Upload::receive(&target, &archive(&target.0)[..], markers.path()).unwrap();
     Upload::remove_abandoned(markers.path());
     assert_eq!(listed(&root, "dead"), [".", "b"]);

@@ -10,7 +10,7 @@ use rustix::fs::{self, FallocateFlags, FileType, FlockOperation, Mode};
 use rustix::io::Errno;
 use skep_archive::{ArchiveError, Extract, Limits, Node, Walk, extract};
 
-use super::{Target, clear, names, open, open_for_reading, remove, set_owner};
+use super::{StoragePath, clear, names, open, open_for_reading, remove, set_owner};
 use crate::sent_files::disk::{find, split};
 
 /// Always the same name, so that the next upload removes what a crash has left.
@@ -27,7 +27,7 @@ pub struct Upload {
 
 impl Upload {
     /// `markers` is the folder that [`Self::remove_abandoned`] reads.
-    pub fn receive(target: &Target, archive: impl Read, markers: &Path) -> Result<Self, ArchiveError> {
+    pub fn receive(target: &StoragePath, archive: impl Read, markers: &Path) -> Result<Self, ArchiveError> {
         let folder = target.folder_path();
         let upload = Self::lock(open(folder)?, markers.join(rand::random::<u64>().to_string()))?;
         // The target may be on another disk, which is not full.
@@ -67,7 +67,7 @@ impl Upload {
     }
 
     /// The content of a folder is added to the target. A file replaces the target, or goes into it if that is a folder.
-    pub fn commit(self, target: &Target, keeps_owners: bool) -> Result<(), ArchiveError> {
+    pub fn commit(self, target: &StoragePath, keeps_owners: bool) -> Result<(), ArchiveError> {
         let [name] = &names(&self.stage)?[..] else {
             return Err(io::Error::other("the archive must have one file or folder at its top").into());
         };

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use skep_backend::way_in::{DnsError, Records, Update, Zone};
 use skep_proto::model::dns_provider::DnsProvider;
 
-use super::{Change, Cloudflare, cloudflare, command, rfc2136};
+use super::{Cloudflare, RecordChange, cloudflare, command, rfc2136};
 
 const MARK: &str = "skep-cluster=";
 
@@ -45,14 +45,14 @@ pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Up
 }
 
 /// For a provider that changes one record at a time. Wherever it stops, the name has an address and a mark.
-pub(super) fn steps(found: &[Entry], update: &Update) -> Vec<(Change, Entry)> {
+pub(super) fn steps(found: &[Entry], update: &Update) -> Vec<(RecordChange, Entry)> {
     let wanted =
         update.owner.iter().cloned().map(Entry::Owner).chain(update.addresses.iter().copied().map(Entry::Address));
-    let added = wanted.filter(|entry| !found.contains(entry)).map(|entry| (Change::Add, entry));
+    let added = wanted.filter(|entry| !found.contains(entry)).map(|entry| (RecordChange::Add, entry));
     let addresses =
         found.iter().filter(|entry| matches!(entry, Entry::Address(one) if !update.addresses.contains(one)));
     let marks = found.iter().filter(|entry| matches!(entry, Entry::Owner(one) if update.former_owners.contains(one)));
-    added.chain(addresses.chain(marks).map(|entry| (Change::Remove, entry.clone()))).collect()
+    added.chain(addresses.chain(marks).map(|entry| (RecordChange::Remove, entry.clone()))).collect()
 }
 
 pub(super) fn mark(cluster: &str) -> String {
@@ -91,10 +91,10 @@ mod tests {
         let owner = Some("new".into());
         let former_owners = ["old".into()].into();
         let expected = [
-            (Change::Add, Entry::Owner("new".into())),
-            (Change::Add, Entry::Address(new)),
-            (Change::Remove, Entry::Address(old)),
-            (Change::Remove, Entry::Owner("old".into())),
+            (RecordChange::Add, Entry::Owner("new".into())),
+            (RecordChange::Add, Entry::Address(new)),
+            (RecordChange::Remove, Entry::Address(old)),
+            (RecordChange::Remove, Entry::Owner("old".into())),
         ];
         assert_eq!(
             steps(&found, &Update { addresses: [kept, new].into(), owner, former_owners, ..Update::default() }),

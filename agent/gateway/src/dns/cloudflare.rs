@@ -12,7 +12,7 @@ use skep_backend::way_in::{DnsError, Update, Zone, wildcards};
 
 use self::budget::Budget;
 use super::addresses::{Entry, steps};
-use super::{Change, Record, TTL};
+use super::{Record, RecordChange, TTL};
 
 mod budget;
 #[cfg(test)]
@@ -44,18 +44,18 @@ struct Api<'a> {
     token: &'a str,
 }
 
-pub async fn change(shared: &Cloudflare, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
+pub async fn change(shared: &Cloudflare, record: &Record<'_>, change: RecordChange) -> Result<(), DnsError> {
     let (api, records) = Api::open(shared, record.zone, record.secret).await?;
     let named = api.call(Method::GET, &format!("{records}?type=TXT&name={}&per_page=1000", record.name), None).await?;
     let is_own = |one: &&Value| one["content"].as_str().is_some_and(|text| text.trim_matches('"') == record.value);
     match (change, named.as_array().into_iter().flatten().filter(is_own).find_map(id)) {
-        (Change::Add, None) => {
+        (RecordChange::Add, None) => {
             let new =
                 json!({"type": "TXT", "name": record.name, "content": format!("\"{}\"", record.value), "ttl": TTL});
             api.call(Method::POST, &records, Some(new)).await.map(drop)
         }
-        (Change::Remove, Some(id)) => api.call(Method::DELETE, &format!("{records}/{id}"), None).await.map(drop),
-        (Change::Add, Some(_)) | (Change::Remove, None) => Ok(()),
+        (RecordChange::Remove, Some(id)) => api.call(Method::DELETE, &format!("{records}/{id}"), None).await.map(drop),
+        (RecordChange::Add, Some(_)) | (RecordChange::Remove, None) => Ok(()),
     }
 }
 
@@ -79,7 +79,7 @@ pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Up
     let path = |one: &Value| id(one).map(|id| format!("{records}/{id}")).ok_or(DnsError::CloudflareNoId);
     let entries: Vec<_> = found.iter().map(|(entry, _)| entry.clone()).collect();
     for (change, entry) in steps(&entries, update) {
-        if change == Change::Add {
+        if change == RecordChange::Add {
             let (kind, value) = entry.kind_and_value();
             let (content, proxied) = if kind == "TXT" { (format!("\"{value}\""), false) } else { (value, is_proxied) };
             let ttl = if proxied { AUTOMATIC_TTL } else { ttl };

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 use super::addresses::{Entry, steps};
-use super::{Change, Record};
+use super::{Record, RecordChange};
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Bytes of its standard error that are kept.
@@ -16,8 +16,8 @@ const MAX_OUTPUT: u64 = 4096;
 /// Bytes of a list of records.
 const MAX_LIST: u64 = 1 << 20;
 
-pub async fn change(program: &str, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
-    let action = if change == Change::Add { "present" } else { "cleanup" };
+pub async fn change(program: &str, record: &Record<'_>, change: RecordChange) -> Result<(), DnsError> {
+    let action = if change == RecordChange::Add { "present" } else { "cleanup" };
     run(program, action, &[&format!("{}.", record.name), record.value], record.secret, Stdio::null()).await.map(drop)
 }
 
@@ -27,7 +27,7 @@ pub async fn list(program: &str, secret: &str, name: &str) -> Result<Vec<Entry>,
 
 pub async fn write(program: &str, secret: &str, name: &str, update: &Update) -> Result<(), DnsError> {
     for (change, entry) in steps(&list(program, secret, name).await?, update) {
-        let action = if change == Change::Add { "add" } else { "remove" };
+        let action = if change == RecordChange::Add { "add" } else { "remove" };
         let (kind, value) = entry.kind_and_value();
         let ttl = update.ttl_seconds.to_string();
         run(program, action, &[&format!("{name}."), kind, &value, &ttl], secret, Stdio::null()).await?;
@@ -103,14 +103,22 @@ mod tests {
         let written = Command::new("sh").args(["-c", "echo \"$1\" >$0 && chmod +x $0", &program, &script]).status();
         assert!(written.await.unwrap().success());
         let record = Record::example("-a_b", "key");
-        change(&program, &record, Change::Add).await.unwrap();
+        change(&program, &record, RecordChange::Add).await.unwrap();
         assert!(
-            change(&program, &record, Change::Remove).await.unwrap_err().to_string().contains("cleanup has failed")
+            change(&program, &record, RecordChange::Remove)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("cleanup has failed")
         );
         let expected = "present _acme-challenge.example.com. -a_b key\ncleanup _acme-challenge.example.com. -a_b key\n";
         assert_eq!(std::fs::read_to_string(calls).unwrap(), expected);
         assert!(
-            change(&format!("{program}2"), &record, Change::Add).await.unwrap_err().to_string().contains("cannot run")
+            change(&format!("{program}2"), &record, RecordChange::Add)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("cannot run")
         );
     }
 }

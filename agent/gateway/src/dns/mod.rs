@@ -37,7 +37,7 @@ pub struct Challenge<'a> {
 
 /// Both may be repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
+enum RecordChange {
     Add,
     Remove,
 }
@@ -55,14 +55,14 @@ impl<'a> Challenge<'a> {
 
     /// Returns when the record has had its time to reach all name servers.
     pub async fn publish(&self) -> Result<(), AuthorityError> {
-        self.change(Change::Add).await.map_err(|error| AuthorityError::Dns(error.to_string()))?;
+        self.change(RecordChange::Add).await.map_err(|error| AuthorityError::Dns(error.to_string()))?;
         tokio::time::sleep(self.wait).await;
         Ok(())
     }
 
     /// A record that stays proves nothing for another order, so a failure does not fail this one.
     pub async fn withdraw(&self) {
-        if let Err(error) = self.change(Change::Remove).await {
+        if let Err(error) = self.change(RecordChange::Remove).await {
             tracing::warn!(
                 record = self.record.name,
                 error = error.to_string(),
@@ -71,7 +71,7 @@ impl<'a> Challenge<'a> {
         }
     }
 
-    async fn change(&self, change: Change) -> Result<(), DnsError> {
+    async fn change(&self, change: RecordChange) -> Result<(), DnsError> {
         let changed = async {
             match &self.provider {
                 DnsProvider::Rfc2136(server) => rfc2136::change(server, &self.record, change).await,

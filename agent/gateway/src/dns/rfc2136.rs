@@ -16,17 +16,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::addresses::{Entry, mark};
-use super::{Change, Record, TTL};
+use super::{Record, RecordChange, TTL};
 
 /// Seconds by which the clocks may differ (RFC 8945 section 10).
 const FUDGE: u16 = 300;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
+pub async fn change(server: &str, record: &Record<'_>, change: RecordChange) -> Result<(), DnsError> {
     let records = RecordSet::from(WireRecord::from_rdata(name(&record.name)?, TTL, text(record.value)?));
     let message = match change {
-        Change::Add => update_message::append(records, name(record.zone)?, false, false),
-        Change::Remove => update_message::delete_by_rdata(records, name(record.zone)?, false),
+        RecordChange::Add => update_message::append(records, name(record.zone)?, false, false),
+        RecordChange::Remove => update_message::delete_by_rdata(records, name(record.zone)?, false),
     };
     check_update(&send(server, message, record.secret).await?, server, record.zone, "TXT")
 }

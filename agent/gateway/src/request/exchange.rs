@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use skep_proto::model::traffic::{SLOW, Tally};
 
 use crate::connection::Client;
-use crate::table::Target;
+use crate::table::RouteTarget;
 
 /// The codes of gRPC that OpenTelemetry's conventions count as errors of the server: UNKNOWN, DEADLINE_EXCEEDED,
 /// UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
@@ -21,7 +21,7 @@ const GRPC_FAILURES: [&str; 6] = ["2", "4", "12", "13", "14", "15"];
 pub struct Exchange {
     pub client: Arc<Client>,
     pub began: Instant,
-    target: Option<Arc<Target>>,
+    target: Option<Arc<RouteTarget>>,
     stage: Stage,
     /// The version that was drawn first.
     pub is_canary: bool,
@@ -82,11 +82,11 @@ impl Exchange {
         self.line = Some(json!({"time": time, "client": client, "method": method, "host": host, "path": path}));
     }
 
-    pub fn count_for(&mut self, target: &Arc<Target>) {
+    pub fn count_for(&mut self, target: &Arc<RouteTarget>) {
         self.target = Some(Arc::clone(target));
     }
 
-    pub fn forward_to(&mut self, target: &Arc<Target>) {
+    pub fn forward_to(&mut self, target: &Arc<RouteTarget>) {
         if self.target.as_ref().is_none_or(|known| !Arc::ptr_eq(known, target)) {
             self.count_for(target);
         }

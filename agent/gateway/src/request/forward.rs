@@ -16,7 +16,7 @@ use super::headers::has_unknown_coding;
 use super::local_response::LocalResponse;
 use crate::table::counters::Counters;
 use crate::table::task::{AVOID_REFUSING, Lease, Task};
-use crate::table::{Target, logins, socket};
+use crate::table::{RouteTarget, logins, socket};
 
 /// For one route of a node.
 const MAX_HELD: u32 = 1000;
@@ -33,7 +33,7 @@ struct Held<'a>(&'a Counters);
 /// the task of a sticky session.
 pub async fn send(
     exchange: &mut Exchange,
-    target: &Arc<Target>,
+    target: &Arc<RouteTarget>,
     options: &Route,
     mark: Option<u64>,
     mut request: Request<Upload>,
@@ -104,7 +104,7 @@ pub async fn send(
 /// Holds the request until a task accepts a connection.
 async fn acquire(
     exchange: &mut Exchange,
-    target: &Target,
+    target: &RouteTarget,
     hold: Duration,
     mark: Option<u64>,
     is_repeatable: bool,

@@ -17,7 +17,7 @@ use skep_proto::model::route::{Route, TaskProtocol};
 use super::{Origin, with_path};
 use crate::connection::Client;
 use crate::table::task::Task;
-use crate::table::{Rule, Target};
+use crate::table::{RouteTarget, Rule};
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -191,7 +191,7 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
 }
 
 /// The service and the task that a session's cookie names, if they still serve.
-pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target>, Option<u64>)> {
+pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<RouteTarget>, Option<u64>)> {
     if !rule.first().route.is_sticky {
         return None;
     }
@@ -205,7 +205,7 @@ pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target
     })
 }
 
-pub fn cookie(target: &Target, task: &Task, origin: &Origin) -> HeaderValue {
+pub fn cookie(target: &RouteTarget, task: &Task, origin: &Origin) -> HeaderValue {
     let path = if target.route.path.is_empty() { "/" } else { &target.route.path };
     let secure = if origin.is_https { "; Secure" } else { "" };
     value(format!("{COOKIE_NAME}={:x}; Path={path}; HttpOnly; SameSite=Lax{secure}", task.mark()))

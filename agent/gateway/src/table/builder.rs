@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::backend::{Backend, Members};
 use super::task::Task;
-use super::{Host, Rule, Table, Target};
+use super::{Host, RouteTarget, Rule, Table};
 use crate::connection::tls;
 use crate::request::auth::Passwords;
 use crate::request::filters::forward_auth;
@@ -27,7 +27,7 @@ pub struct Builder {
     urgent: Arc<Notify>,
     services: BTreeMap<ServiceId, Service>,
     /// The routes of each host, by address and service.
-    targets: BTreeMap<String, BTreeMap<(String, ServiceId), Arc<Target>>>,
+    targets: BTreeMap<String, BTreeMap<(String, ServiceId), Arc<RouteTarget>>>,
     certificates: BTreeMap<String, Managed>,
     owners: BTreeMap<TaskId, ServiceId>,
     /// Tasks that have left the table with requests in flight.
@@ -41,7 +41,7 @@ struct Service {
     backend: Arc<Backend>,
     orders: Option<Arc<RoutedService>>,
     /// By address.
-    targets: BTreeMap<String, Arc<Target>>,
+    targets: BTreeMap<String, Arc<RouteTarget>>,
     /// Those of the routes that do not lead to its own tasks, by address.
     listed: BTreeMap<String, Arc<Backend>>,
     /// With whether each is a canary.
@@ -200,7 +200,7 @@ impl Builder {
                 }
                 Tls::None | Tls::Internal | Tls::Acme => None,
             };
-            let target = Arc::new(Target {
+            let target = Arc::new(RouteTarget {
                 earlier_port: orders.as_ref().and_then(|orders| orders.earlier_ports.get(&address).copied()),
                 backend: Arc::clone(backend),
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),

@@ -31,7 +31,7 @@ pub struct Table {
     nameless: Option<String>,
 }
 
-type ServiceRoutes = (ServiceId, Arc<[Arc<Target>]>);
+type ServiceRoutes = (ServiceId, Arc<[Arc<RouteTarget>]>);
 
 #[derive(Default)]
 pub struct Host {
@@ -49,11 +49,11 @@ pub struct Host {
 /// A host and path, with the services behind it. The first one has no weight, if any has none, and sets the options.
 /// The guards of all of them apply.
 pub struct Rule {
-    pub targets: Vec<Arc<Target>>,
+    pub targets: Vec<Arc<RouteTarget>>,
 }
 
 /// A route of one service.
-pub struct Target {
+pub struct RouteTarget {
     pub route: Route,
     /// During an update that changes the route's port: the port of the old tasks.
     pub earlier_port: Option<u16>,
@@ -77,17 +77,17 @@ impl Table {
 
     /// The route through which the authentication service of `guarded` is asked. No wildcard stands in for its host, and
     /// no broader route for one that has a guard.
-    pub fn authenticator(&self, auth: &ForwardAuth, guarded: &Route) -> Option<Arc<Target>> {
+    pub fn authenticator(&self, auth: &ForwardAuth, guarded: &Route) -> Option<Arc<RouteTarget>> {
         let open_rule = |name: &str| {
             let host = self.hosts.get(name)?;
             let is_open = |path: &str| host.rule(path).is_none_or(|rule| !rule.is_guarded());
             host.rule(&auth.path).filter(|rule| !rule.is_guarded() && is_open(&auth.path.to_ascii_lowercase()))
         };
-        let serves = |target: &&Arc<Target>| auth.is_served_by(&target.route, guarded);
+        let serves = |target: &&Arc<RouteTarget>| auth.is_served_by(&target.route, guarded);
         let Server::Service(name, _) = &auth.server else {
             return Some(open_rule(auth.host(guarded)?)?.draw()).filter(serves).cloned();
         };
-        let is_reached = |target: &&Arc<Target>| {
+        let is_reached = |target: &&Arc<RouteTarget>| {
             open_rule(&target.route.host).is_some_and(|rule| rule.targets.iter().any(|own| Arc::ptr_eq(own, target)))
         };
         self.services.get(name)?.1.iter().filter(serves).find(is_reached).cloned()
@@ -128,7 +128,7 @@ impl Host {
 }
 
 impl Rule {
-    pub fn first(&self) -> &Arc<Target> {
+    pub fn first(&self) -> &Arc<RouteTarget> {
         &self.targets[0]
     }
 
@@ -142,16 +142,16 @@ impl Rule {
     }
 
     /// Those with a weight get that percentage while they have tasks. The others share the rest by their tasks.
-    pub fn draw(&self) -> &Arc<Target> {
+    pub fn draw(&self) -> &Arc<RouteTarget> {
         if self.targets.len() == 1 {
             return self.first();
         }
         let sized = || self.targets.iter().map(|target| (target, target.backend.size()));
-        let pick = |mut left: usize, weight: &dyn Fn(&Target, usize) -> usize| {
+        let pick = |mut left: usize, weight: &dyn Fn(&RouteTarget, usize) -> usize| {
             sized().find(|(target, size)| left.checked_sub(weight(target, *size)).map(|rest| left = rest).is_none())
         };
-        let by_weight = |target: &Target, size: usize| size.min(1) * usize::from(target.route.weight.unwrap_or(0));
-        let by_size = |target: &Target, size| if target.route.weight.is_none() { size } else { 0 };
+        let by_weight = |target: &RouteTarget, size: usize| size.min(1) * usize::from(target.route.weight.unwrap_or(0));
+        let by_size = |target: &RouteTarget, size| if target.route.weight.is_none() { size } else { 0 };
         let total: usize = sized().map(|(target, size)| by_size(target, size)).sum();
         let drawn = pick(rand::random_range(0..100), &by_weight)
             .or_else(|| pick(rand::random_range(0..total.max(1)), &by_size));

@@ -25,16 +25,19 @@ const PORTS: DnsPorts = DnsPorts { udp: 1, tcp: 2 };
 
 /// One change of a view, generated from numbers.
 #[derive(Debug, Clone)]
-struct Step {
+struct ViewEdit {
     task: u8,
     service: u8,
     network: u8,
     what: u8,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<ViewEdit>> {
     let step = (0u8..12, 0u8..4, 0u8..2, 0u8..10);
-    prop::collection::vec(step.prop_map(|(task, service, network, what)| Step { task, service, network, what }), 1..12)
+    prop::collection::vec(
+        step.prop_map(|(task, service, network, what)| ViewEdit { task, service, network, what }),
+        1..12,
+    )
 }
 
 fn network(number: u8) -> NetworkId {
@@ -70,7 +73,7 @@ fn service(number: u8, on: u8, mode: EndpointMode, published: bool) -> ServiceVi
     }
 }
 
-fn endpoint(step: &Step, number: u8) -> EndpointView {
+fn endpoint(step: &ViewEdit, number: u8) -> EndpointView {
     let address =
         |address| EndpointAddress { network: network(step.network), address, aliases: Vec::new(), names: Vec::new() };
     EndpointView {
@@ -87,7 +90,7 @@ fn endpoint(step: &Step, number: u8) -> EndpointView {
     }
 }
 
-fn apply(view: &mut NetworkView, step: &Step) {
+fn apply(view: &mut NetworkView, step: &ViewEdit) {
     let id = TaskId(u128::from(step.task));
     match step.what {
         // No two tasks have the same address, unless one replaces the other.
@@ -95,7 +98,7 @@ fn apply(view: &mut NetworkView, step: &Step) {
         4 => drop(view.endpoints.remove(&id)),
         5 => {
             view.endpoints.remove(&id);
-            let heir = Step { task: step.task + 12, ..step.clone() };
+            let heir = ViewEdit { task: step.task + 12, ..step.clone() };
             view.endpoints.insert(TaskId(u128::from(heir.task)), endpoint(&heir, step.task));
         }
         6 => drop(view.services.remove(&ServiceId(u128::from(step.service)))),

@@ -24,7 +24,7 @@ use skep_proto::model::{ContainerId, ContainerSpec, Health, TaskId, TaskState};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::pod::probe_action::{Target, run_action};
+use super::pod::probe_action::{ProbeTarget, run_action};
 use super::pod::watchers::Watched;
 use super::pod::{self, Member, Probed};
 use super::pod_variables::Turn;
@@ -473,8 +473,8 @@ impl NodeExecutor {
 }
 
 /// Where probes and hooks reach a container: in its sandbox, or on the node's own network.
-fn target(container: ContainerId, sandbox: Option<&Sandbox>) -> Target {
-    Target {
+fn target(container: ContainerId, sandbox: Option<&Sandbox>) -> ProbeTarget {
+    ProbeTarget {
         container,
         netns: sandbox.map(|sandbox| sandbox.netns.clone()),
         address: sandbox.and_then(|sandbox| sandbox.own_addresses().next()).unwrap_or(Ipv4Addr::LOCALHOST.into()),

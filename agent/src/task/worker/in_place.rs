@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::{AWAITED_PAUSE, Retry, Worker, awaited_ports, boot_order, unwanted};
 use crate::executor::{Cause, Containers, Exit};
-use crate::task::step::{self, Goal, Ports, Situation, Step};
+use crate::task::step::{self, Goal, Ports, Situation, TaskStep};
 
 /// Docker's pauses: the first one, doubled up to the longest, and the first one again after a good run.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -65,7 +65,7 @@ impl Worker {
                     && self.deps.desired.has_other_replica(&self.unit.task);
             }
             Containers::Ended(exit)
-                if self.runs.due.is_none() && step::step(&self.situation) == Step::Restart(Cause::Exited) =>
+                if self.runs.due.is_none() && step::step(&self.situation) == TaskStep::Restart(Cause::Exited) =>
             {
                 self.count_end(&exit).await;
             }
@@ -79,7 +79,7 @@ impl Worker {
             // A container that is recycled has its end recorded instead.
             if pod.phase == TaskPhase::Unready
                 && matches!(reason, Some(Reason::Unhealthy { .. }))
-                && step::step(&self.situation) == Step::Wait
+                && step::step(&self.situation) == TaskStep::Wait
             {
                 let failure = TaskStatus { at: (self.deps.clock)(), reason: reason.clone(), ..self.status.clone() };
                 self.deps.executor.record_failure(&self.unit, &failure).await;
@@ -123,12 +123,12 @@ impl Worker {
         let (pod, (phase, reason)) = match &self.situation.containers {
             Containers::Running(running) => (&running.pod, readiness(running.health, &self.situation)),
             Containers::Ended(exit) => match step::step(&self.situation) {
-                Step::Restart(Cause::Stopped) => (&exit.pod, (TaskPhase::Stopped, None)),
-                Step::Restart(Cause::Exited) => {
+                TaskStep::Restart(Cause::Stopped) => (&exit.pod, (TaskPhase::Stopped, None)),
+                TaskStep::Restart(Cause::Exited) => {
                     let reason = self.runs.obstacle.clone().or_else(|| step::reason_of_end(&self.situation, exit));
                     (&exit.pod, (TaskPhase::BackingOff, reason))
                 }
-                Step::Restart(_) => (&exit.pod, (TaskPhase::Initializing, self.runs.obstacle.clone())),
+                TaskStep::Restart(_) => (&exit.pod, (TaskPhase::Initializing, self.runs.obstacle.clone())),
                 _ => return None,
             },
             Containers::Absent | Containers::Created => return None,

@@ -74,11 +74,11 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
     let (base, records) = start().await;
     let [first, second] = ["first", "second"].map(|value| Record::example(value, "right\n"));
     for (record, step) in [
-        (&first, Change::Add),
-        (&second, Change::Add),
-        (&first, Change::Add),
-        (&first, Change::Remove),
-        (&first, Change::Remove),
+        (&first, RecordChange::Add),
+        (&second, RecordChange::Add),
+        (&first, RecordChange::Add),
+        (&first, RecordChange::Remove),
+        (&first, RecordChange::Remove),
     ] {
         change(&base, record, step).await.unwrap();
     }
@@ -90,9 +90,10 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
 #[tokio::test]
 async fn a_wrong_token_and_an_unknown_zone_are_named() {
     let (base, _) = start().await;
-    let refused = change(&base, &Record::example("a", "wrong"), Change::Add).await;
+    let refused = change(&base, &Record::example("a", "wrong"), RecordChange::Add).await;
     assert_eq!(refused.unwrap_err().to_string(), "Cloudflare answers 403 Forbidden: Invalid access token");
-    let unknown = change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, Change::Add).await;
+    let unknown =
+        change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, RecordChange::Add).await;
     assert!(unknown.unwrap_err().to_string().contains("no zone example.org"));
 }
 
@@ -133,8 +134,10 @@ async fn a_name_inherits_the_proxy_of_its_nearest_wildcard() {
 #[tokio::test]
 async fn no_request_follows_a_demand_for_a_pause() {
     let (base, records) = start().await;
-    assert!(change(&base, &Record::example("a", "hasty"), Change::Add).await.unwrap_err().to_string().contains("429"));
-    let refused = change(&base, &Record::example("a", "right"), Change::Add).await;
+    assert!(
+        change(&base, &Record::example("a", "hasty"), RecordChange::Add).await.unwrap_err().to_string().contains("429")
+    );
+    let refused = change(&base, &Record::example("a", "right"), RecordChange::Add).await;
     assert_eq!(refused.unwrap_err().to_string(), "Cloudflare has asked for a pause between requests");
     assert!(records.lock().is_empty());
 }

@@ -18,7 +18,7 @@ use crate::request::exchange::Exchange;
 use crate::request::local_response::LocalResponse;
 use crate::request::{Selection, forward, headers};
 use crate::table::task::Lease;
-use crate::table::{Rule, Target};
+use crate::table::{RouteTarget, Rule};
 
 /// For finding a task and for its answer together. The service's own `hold` and `timeout` may be shorter.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -137,7 +137,7 @@ fn question(
 /// It counts as a request of the service's route, so it wakes and scales the service.
 async fn ask(
     client: &Arc<Client>,
-    server: &Arc<Target>,
+    server: &Arc<RouteTarget>,
     question: Request<Upload>,
 ) -> Option<(Response<Incoming>, Lease)> {
     let mut exchange = Exchange::begin(client);

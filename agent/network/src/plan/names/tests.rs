@@ -16,7 +16,7 @@ const NAMES: [&str; 6] = ["a", "b", "Web", "web", "tasks.a", ""];
 
 /// One change of the sources, generated from numbers.
 #[derive(Debug, Clone)]
-struct Step {
+struct SourcesEdit {
     what: u8,
     who: u8,
     network: u8,
@@ -25,11 +25,17 @@ struct Step {
     bits: u8,
 }
 
-fn rounds() -> impl Strategy<Value = Vec<Vec<Step>>> {
+fn rounds() -> impl Strategy<Value = Vec<Vec<SourcesEdit>>> {
     let names = prop::array::uniform3(0..NAMES.len());
     let step = (0u8..16, 0u8..6, 0u8..3, names, 0u8..6, any::<u8>());
-    let step =
-        step.prop_map(|(what, who, network, names, address, bits)| Step { what, who, network, names, address, bits });
+    let step = step.prop_map(|(what, who, network, names, address, bits)| SourcesEdit {
+        what,
+        who,
+        network,
+        names,
+        address,
+        bits,
+    });
     prop::collection::vec(prop::collection::vec(step, 1..10), 1..10)
 }
 
@@ -47,11 +53,11 @@ fn addresses(last: u8, bits: u8) -> Vec<IpNet> {
     [(bits & 1 == 0).then_some(v4), (bits & 2 == 0).then_some(v6)].into_iter().flatten().collect()
 }
 
-fn own(step: &Step, which: usize) -> String {
+fn own(step: &SourcesEdit, which: usize) -> String {
     NAMES[step.names[which]].to_owned()
 }
 
-fn task(step: &Step) -> EndpointView {
+fn task(step: &SourcesEdit) -> EndpointView {
     let on = |network: u8| {
         addresses(step.address, step.bits >> 4).into_iter().map(move |address| EndpointAddress {
             network: self::network(network),
@@ -75,7 +81,7 @@ fn task(step: &Step) -> EndpointView {
     }
 }
 
-fn service(step: &Step) -> ServiceView {
+fn service(step: &SourcesEdit) -> ServiceView {
     let vip = |address| VirtualIp { network: network(step.network), address };
     let aliases = vec![own(step, 1), own(step, 2)];
     ServiceView {
@@ -89,7 +95,7 @@ fn service(step: &Step) -> ServiceView {
     }
 }
 
-fn overlay(step: &Step) -> OverlayNetwork {
+fn overlay(step: &SourcesEdit) -> OverlayNetwork {
     OverlayNetwork {
         id: network(step.network),
         name: if step.bits & 1 == 0 { format!("Net{}", step.network) } else { "other".into() },
@@ -102,7 +108,7 @@ fn overlay(step: &Step) -> OverlayNetwork {
     }
 }
 
-fn local(step: &Step) -> Vec<LocalName> {
+fn local(step: &SourcesEdit) -> Vec<LocalName> {
     let zone = |on_bridge: bool| match on_bridge {
         true => ZoneKey::Bridge(bridge(step.network)),
         false => ZoneKey::Overlay(network(step.network)),
@@ -112,7 +118,7 @@ fn local(step: &Step) -> Vec<LocalName> {
     vec![name(zone(step.bits & 1 == 0)), name(zone(step.bits & 2 == 0))]
 }
 
-fn apply(sources: &mut Sources, step: &Step) {
+fn apply(sources: &mut Sources, step: &SourcesEdit) {
     let sandbox = SandboxId::new(format!("s{}", step.who)).unwrap();
     let mut view = NetworkView::clone(&sources.view);
     match step.what {
@@ -249,7 +255,7 @@ proptest! {
 /// A network with many services of ten tasks each.
 fn large(services: u128) -> Sources {
     let mut view = NetworkView::default();
-    let step = Step { what: 0, who: 0, network: 1, names: [0; 3], address: 0, bits: 0b1111_1000 };
+    let step = SourcesEdit { what: 0, who: 0, network: 1, names: [0; 3], address: 0, bits: 0b1111_1000 };
     view.networks.insert(network(1), overlay(&step));
     for number in 0..services {
         let id = ServiceId(number);

@@ -23,7 +23,7 @@ const MOST_REDIRECTS: usize = 10;
 
 /// The container that an action is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ProbeTarget {
     pub container: ContainerId,
     /// The file that keeps the sandbox's network namespace; `None` for the node's own.
     pub netns: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub struct Target {
 /// A started program is killed, a connection is closed.
 pub async fn run_action(
     containers: &Containers,
-    target: &Target,
+    target: &ProbeTarget,
     action: &Action,
     most: Duration,
 ) -> Result<(), String> {
@@ -66,7 +66,7 @@ pub async fn run_action(
     }
 }
 
-async fn connect(target: &Target, host: &str, port: u16) -> Result<TcpStream, String> {
+async fn connect(target: &ProbeTarget, host: &str, port: u16) -> Result<TcpStream, String> {
     let address = match host {
         "" => target.address,
         "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -81,7 +81,7 @@ async fn connect(target: &Target, host: &str, port: u16) -> Result<TcpStream, St
     socket.map_err(failed)?.connect(SocketAddr::new(address, port)).await.map_err(failed)
 }
 
-async fn http(target: &Target, get: &HttpGet) -> Result<(), String> {
+async fn http(target: &ProbeTarget, get: &HttpGet) -> Result<(), String> {
     let mut get = get.clone();
     for _ in 0..=MOST_REDIRECTS {
         let stream = connect(target, &get.host, get.port).await?;
@@ -105,7 +105,7 @@ async fn http(target: &Target, get: &HttpGet) -> Result<(), String> {
 
 /// The target of a redirection on the same host. As with the kubelet, a redirection to another host counts as a
 /// success.
-fn redirected<B>(target: &Target, get: &HttpGet, answer: &Response<B>) -> Option<HttpGet> {
+fn redirected<B>(target: &ProbeTarget, get: &HttpGet, answer: &Response<B>) -> Option<HttpGet> {
     if !matches!(answer.status().as_u16(), 301..=303 | 307 | 308) {
         return None;
     }
@@ -125,7 +125,7 @@ fn redirected<B>(target: &Target, get: &HttpGet, answer: &Response<B>) -> Option
 }
 
 /// Host and port as a URL has them.
-fn authority(target: &Target, get: &HttpGet) -> String {
+fn authority(target: &ProbeTarget, get: &HttpGet) -> String {
     match (get.host.as_str(), target.address) {
         ("", address) => SocketAddr::new(address, get.port).to_string(),
         (host, _) if host.contains(':') => format!("[{host}]:{}", get.port),
@@ -133,7 +133,7 @@ fn authority(target: &Target, get: &HttpGet) -> String {
     }
 }
 
-async fn ask<S>(stream: S, target: &Target, get: &HttpGet) -> Result<Response<Incoming>, String>
+async fn ask<S>(stream: S, target: &ProbeTarget, get: &HttpGet) -> Result<Response<Incoming>, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -141,7 +141,7 @@ where
     answer.map_err(|error| format!("asking by HTTP: {}", skep_proto::chain(&error)))
 }
 
-fn request(target: &Target, get: &HttpGet) -> Result<Request<String>, String> {
+fn request(target: &ProbeTarget, get: &HttpGet) -> Result<Request<String>, String> {
     let mut request = Request::get(get.path.as_str())
         .header(HOST, authority(target, get))
         .header(USER_AGENT, "skep-probe")
@@ -162,8 +162,8 @@ mod tests {
 
     use super::*;
 
-    fn here() -> Target {
-        Target { container: ContainerId([0; 32]), netns: None, address: IpAddr::V4(Ipv4Addr::LOCALHOST) }
+    fn here() -> ProbeTarget {
+        ProbeTarget { container: ContainerId([0; 32]), netns: None, address: IpAddr::V4(Ipv4Addr::LOCALHOST) }
     }
 
     /// A server that answers every connection with these bytes, and sends the requests to the receiver.

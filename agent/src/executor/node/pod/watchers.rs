@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::Probed;
-use super::probe_action::{Target, run_action};
+use super::probe_action::{ProbeTarget, run_action};
 use super::probes::{Kind, Probes};
 
 /// Limit for a hook after the start.
@@ -38,7 +38,7 @@ pub struct Watched {
     /// The container's name in the task.
     pub name: String,
     pub pod: PodContainer,
-    pub target: Target,
+    pub target: ProbeTarget,
     /// How long the container has run.
     pub ran: Duration,
     /// An earlier process found it ready.

@@ -12,7 +12,7 @@ use crate::Pass;
 use crate::disk::{Entry, Handle, Status, sys, whole_blocks};
 use crate::path::SharedPath;
 use crate::table::{Identity, Inode, InodeId};
-use crate::trace::{Change, Lost, Subscription, WHOLE};
+use crate::trace::{InodeChange, Lost, Subscription, WHOLE};
 
 /// Smaller files are read whole, which costs less than writing them back.
 const LARGE: u64 = 256 << 10;
@@ -83,9 +83,9 @@ impl Traced {
             }
             let begun = self.changed.entry(number).or_default();
             match change {
-                Change::Metadata => return,
-                Change::Begun(bytes) => begun.push(bytes.clone()),
-                Change::Written(bytes) => {
+                InodeChange::Metadata => return,
+                InodeChange::Begun(bytes) => begun.push(bytes.clone()),
+                InodeChange::Written(bytes) => {
                     self.files.entry(number).and_modify(|file| file.unread.push(bytes.clone()));
                 }
             }

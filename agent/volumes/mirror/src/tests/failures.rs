@@ -6,8 +6,8 @@ use super::*;
 
 #[test]
 fn any_change_during_the_last_pass_fails_it() {
-    type Change = fn(&Folders);
-    let changes: [(&str, Change); 3] = [
+    type Disturbance = fn(&Folders);
+    let changes: [(&str, Disturbance); 3] = [
         ("folder/file", |folders| write_at(&folders.at("folder/file"), 0, b"y")),
         ("folder", |folders| drop(folders.write("folder/new", ""))),
         ("folder", |folders| fs::remove_file(folders.at("folder/file")).unwrap()),

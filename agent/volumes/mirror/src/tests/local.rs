@@ -10,7 +10,7 @@ use super::random::{Writer, changes, populated};
 use super::*;
 use crate::LocalCopy;
 
-type Changes = Vec<(&'static str, random::Change)>;
+type Changes = Vec<(&'static str, random::RandomChange)>;
 
 impl Folders {
     fn open_local(&self) -> LocalCopy {

@@ -18,7 +18,7 @@ const NAMES: [&str; 9] = ["a", "a.b", "b", "c", "a/a", "a/b", "b/a", "a/a/a", "a
 const SPAN: u64 = 6 * BLOCK;
 
 #[derive(Debug, Clone)]
-pub enum Change {
+pub enum RandomChange {
     Write { offset: u64, length: u64, seed: u8 },
     Truncate(u64),
     Punch { offset: u64, length: u64 },
@@ -48,23 +48,23 @@ pub struct Writer<'a> {
     mappings: Vec<Mapping>,
 }
 
-pub fn changes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<(&'static str, Change)>> {
+pub fn changes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<(&'static str, RandomChange)>> {
     let name = || prop::sample::select(&NAMES[..]);
     let offset = || prop_oneof![0..SPAN, (0..12u64).prop_map(|half| half * BLOCK / 2)];
     let change = prop_oneof![
-        6 => (offset(), offset(), any::<u8>()).prop_map(|(offset, length, seed)| Change::Write { offset, length, seed }),
-        2 => offset().prop_map(Change::Truncate),
-        2 => (offset(), offset()).prop_map(|(offset, length)| Change::Punch { offset, length }),
-        1 => Just(Change::Map),
-        2 => (0..3u64, any::<u8>()).prop_map(|(block, byte)| Change::Store { offset: block * BLOCK, byte }),
-        3 => name().prop_map(Change::Rename),
-        2 => name().prop_map(Change::Exchange),
-        3 => name().prop_map(Change::Link),
-        1 => (0..0o10000u32).prop_map(|mode| Change::Chmod(mode | 0o700)),
-        1 => Just(Change::Remove),
-        2 => Just(Change::BecomeFolder),
-        1 => (0..2u8).prop_map(Change::BecomeSymlink),
-        1 => Just(Change::BecomePipe),
+        6 => (offset(), offset(), any::<u8>()).prop_map(|(offset, length, seed)| RandomChange::Write { offset, length, seed }),
+        2 => offset().prop_map(RandomChange::Truncate),
+        2 => (offset(), offset()).prop_map(|(offset, length)| RandomChange::Punch { offset, length }),
+        1 => Just(RandomChange::Map),
+        2 => (0..3u64, any::<u8>()).prop_map(|(block, byte)| RandomChange::Store { offset: block * BLOCK, byte }),
+        3 => name().prop_map(RandomChange::Rename),
+        2 => name().prop_map(RandomChange::Exchange),
+        3 => name().prop_map(RandomChange::Link),
+        1 => (0..0o10000u32).prop_map(|mode| RandomChange::Chmod(mode | 0o700)),
+        1 => Just(RandomChange::Remove),
+        2 => Just(RandomChange::BecomeFolder),
+        1 => (0..2u8).prop_map(RandomChange::BecomeSymlink),
+        1 => Just(RandomChange::BecomePipe),
     ];
     prop::collection::vec((name(), change), count)
 }
@@ -74,38 +74,38 @@ impl<'a> Writer<'a> {
         Self { root, mappings: Vec::new() }
     }
 
-    pub fn apply_all(&mut self, changes: &[(&str, Change)]) {
+    pub fn apply_all(&mut self, changes: &[(&str, RandomChange)]) {
         changes.iter().for_each(|(name, change)| _ = self.apply(name, change));
     }
 
     /// Fails where the tree does not suit the change.
-    fn apply(&mut self, name: &str, change: &Change) -> io::Result<()> {
+    fn apply(&mut self, name: &str, change: &RandomChange) -> io::Result<()> {
         let path = self.root.join(name);
         let open = || File::options().read(true).write(true).create(true).truncate(false).open(&path);
         let remove = || _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
         match *change {
-            Change::Write { offset, length, seed } => open()?.write_all_at(&content(seed, length), offset)?,
-            Change::Truncate(length) => open()?.set_len(length)?,
-            Change::Punch { offset, length } => punch(&open()?, offset, length)?,
-            Change::Map if self.mappings.len() < 8 && path.is_file() => {
+            RandomChange::Write { offset, length, seed } => open()?.write_all_at(&content(seed, length), offset)?,
+            RandomChange::Truncate(length) => open()?.set_len(length)?,
+            RandomChange::Punch { offset, length } => punch(&open()?, offset, length)?,
+            RandomChange::Map if self.mappings.len() < 8 && path.is_file() => {
                 self.mappings.push(Mapping::new(open()?, SPAN as usize))
             }
-            Change::Map => self.mappings.clear(),
-            Change::Store { offset, byte } => {
+            RandomChange::Map => self.mappings.clear(),
+            RandomChange::Store { offset, byte } => {
                 self.mappings.iter().for_each(|mapping| mapping.store(offset as usize, byte))
             }
-            Change::Rename(to) => fs::rename(&path, self.root.join(to))?,
-            Change::Exchange(with) => {
+            RandomChange::Rename(to) => fs::rename(&path, self.root.join(to))?,
+            RandomChange::Exchange(with) => {
                 let here = rustix::fs::CWD;
                 let exchange = rustix::fs::RenameFlags::EXCHANGE;
                 rustix::fs::renameat_with(here, &path, here, self.root.join(with), exchange)?;
             }
-            Change::Link(to) => fs::hard_link(&path, self.root.join(to))?,
-            Change::Chmod(mode) => fs::set_permissions(&path, Permissions::from_mode(mode))?,
-            Change::Remove => remove(),
-            Change::BecomeFolder => (remove(), fs::create_dir(&path)?).1,
-            Change::BecomeSymlink(target) => (remove(), symlink(format!("missing/{target}"), &path)?).1,
-            Change::BecomePipe => (remove(), make_pipe(&path)?).1,
+            RandomChange::Link(to) => fs::hard_link(&path, self.root.join(to))?,
+            RandomChange::Chmod(mode) => fs::set_permissions(&path, Permissions::from_mode(mode))?,
+            RandomChange::Remove => remove(),
+            RandomChange::BecomeFolder => (remove(), fs::create_dir(&path)?).1,
+            RandomChange::BecomeSymlink(target) => (remove(), symlink(format!("missing/{target}"), &path)?).1,
+            RandomChange::BecomePipe => (remove(), make_pipe(&path)?).1,
         }
         Ok(())
     }

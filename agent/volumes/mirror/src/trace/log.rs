@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::mem::{Discriminant, discriminant};
 
-use super::points::{Change, Record};
+use super::points::{InodeChange, Record};
 
 /// The log then takes 32 MiB. A reader that is further behind loses its changes.
 const MAX_ENTRIES: usize = 1 << 20;
@@ -19,7 +19,7 @@ pub struct Log {
     readers: HashMap<Reader, u64>,
     next_reader: u64,
     /// The position of an inode's latest change of a kind, if no reader has seen that entry.
-    recent: HashMap<(u64, Discriminant<Change>), u64>,
+    recent: HashMap<(u64, Discriminant<InodeChange>), u64>,
     /// Drops records without counting them as lost, as the kernel does for a BPF program that returns 0.
     #[cfg(test)]
     pub is_deaf: bool,
@@ -43,7 +43,7 @@ pub struct Lost;
 
 struct Entry {
     inode: u64,
-    change: Change,
+    change: InodeChange,
 }
 
 impl Log {
@@ -97,7 +97,7 @@ impl Log {
     }
 
     /// Calls `each` with the inode of every change since the reader's last call.
-    pub fn read(&mut self, reader: Reader, mut each: impl FnMut(u64, &Change)) -> Result<(), Lost> {
+    pub fn read(&mut self, reader: Reader, mut each: impl FnMut(u64, &InodeChange)) -> Result<(), Lost> {
         let unread = self.readers[&reader].checked_sub(self.first);
         if let Some(index) = unread {
             self.entries.range(index as usize..).for_each(|entry| each(entry.inode, &entry.change));
@@ -106,7 +106,7 @@ impl Log {
         unread.map(drop).ok_or(Lost)
     }
 
-    fn push(&mut self, inode: u64, change: Change) {
+    fn push(&mut self, inode: u64, change: InodeChange) {
         let key = (inode, discriminant(&change));
         if let Some(position) = self.recent.get(&key)
             && let Some(index) = position.checked_sub(self.first)
@@ -156,7 +156,7 @@ mod tests {
         Log::new(Device { number: 1, disk: None, block_size: 4096 })
     }
 
-    fn read(log: &mut Log, reader: Reader) -> Result<Vec<(u64, Change)>, Lost> {
+    fn read(log: &mut Log, reader: Reader) -> Result<Vec<(u64, InodeChange)>, Lost> {
         let mut changes = Vec::new();
         log.read(reader, |inode, change| changes.push((inode, change.clone())))?;
         Ok(changes)
@@ -167,12 +167,14 @@ mod tests {
         let mut log = log();
         let early = log.add_reader();
         let late = log.add_reader();
-        for change in [Change::Written(0..1), Change::Metadata, Change::Written(1..2), Change::Metadata] {
+        for change in
+            [InodeChange::Written(0..1), InodeChange::Metadata, InodeChange::Written(1..2), InodeChange::Metadata]
+        {
             log.push(7, change);
         }
-        assert_eq!(read(&mut log, early), Ok(vec![(7, Change::Written(0..2)), (7, Change::Metadata)]));
-        log.push(7, Change::Written(2..3));
-        assert_eq!(read(&mut log, early), Ok(vec![(7, Change::Written(2..3))]));
+        assert_eq!(read(&mut log, early), Ok(vec![(7, InodeChange::Written(0..2)), (7, InodeChange::Metadata)]));
+        log.push(7, InodeChange::Written(2..3));
+        assert_eq!(read(&mut log, early), Ok(vec![(7, InodeChange::Written(2..3))]));
         assert_eq!(read(&mut log, late).unwrap().len(), 3);
         assert!(log.entries.is_empty());
     }
@@ -182,9 +184,9 @@ mod tests {
         let mut log = log();
         let slow = log.add_reader();
         let quick = log.add_reader();
-        log.push(0, Change::Metadata);
+        log.push(0, InodeChange::Metadata);
         read(&mut log, quick).unwrap();
-        (1..=MAX_ENTRIES as u64).for_each(|inode| log.push(inode, Change::Metadata));
+        (1..=MAX_ENTRIES as u64).for_each(|inode| log.push(inode, InodeChange::Metadata));
         assert!(log.entries.capacity() * size_of::<Entry>() <= 32 << 20);
         assert_eq!(read(&mut log, slow), Err(Lost));
         assert_eq!(read(&mut log, quick).unwrap().len(), MAX_ENTRIES);
@@ -195,9 +197,9 @@ mod tests {
     fn every_reader_learns_of_a_loss_once() {
         let mut log = log();
         let readers = [log.add_reader(), log.add_reader()];
-        log.push(7, Change::Metadata);
+        log.push(7, InodeChange::Metadata);
         log.lose();
-        log.push(7, Change::Metadata);
+        log.push(7, InodeChange::Metadata);
         for reader in readers {
             assert_eq!([read(&mut log, reader), read(&mut log, reader)], [Err(Lost), Ok(Vec::new())]);
         }

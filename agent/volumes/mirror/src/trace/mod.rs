@@ -25,7 +25,7 @@ use rustix::fs::{major, minor, statfs};
 pub use self::log::Lost;
 use self::log::{Device, Log, Reader};
 use self::points::Point;
-pub use self::points::{Change, WHOLE};
+pub use self::points::{InodeChange, WHOLE};
 use self::tracer::Tracer;
 pub use self::trial::Trial;
 use crate::disk::sys::XFS;
@@ -163,7 +163,7 @@ impl Subscription {
     }
 
     /// Calls `each` with the inode of every change since the last call.
-    pub fn take(&mut self, each: impl FnMut(u64, &Change)) -> Result<(), Lost> {
+    pub fn take(&mut self, each: impl FnMut(u64, &InodeChange)) -> Result<(), Lost> {
         self.file_system.flush();
         self.file_system.log.lock().read(self.reader, each)
     }

@@ -37,7 +37,7 @@ enum Meaning {
 
 /// What a record says about an inode.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
+pub enum InodeChange {
     Metadata,
     /// These bytes have changed. Further writes to their pages are reported only after a write-back.
     Written(Range<u64>),
@@ -182,7 +182,7 @@ pub fn read(mut bytes: &[u8], layouts: &[Layout], mut each: impl FnMut(Record<'_
     Some(())
 }
 
-impl Change {
+impl InodeChange {
     pub fn bytes(&self) -> Option<&Range<u64>> {
         match self {
             Self::Metadata => None,
@@ -207,20 +207,22 @@ impl Change {
 
 impl Record<'_> {
     /// `page` and `block` are the sizes of those in bytes.
-    pub fn change(&self, page: u64, block: u64) -> Change {
+    pub fn change(&self, page: u64, block: u64) -> InodeChange {
         let [start, length] = self.values;
         let bytes =
             |length: u64, unit: u64| start.saturating_mul(unit)..start.saturating_add(length).saturating_mul(unit);
         match self.meaning {
-            Meaning::Metadata => Change::Metadata,
+            Meaning::Metadata => InodeChange::Metadata,
             // The record lacks the folio's size, but a folio is aligned to it.
-            Meaning::Dirtied => Change::Written(bytes(1 << start.trailing_zeros().min(MAX_FOLIO_ORDER), page)),
+            Meaning::Dirtied => InodeChange::Written(bytes(1 << start.trailing_zeros().min(MAX_FOLIO_ORDER), page)),
             // The position is that after the write. One that has failed may have written anything.
-            Meaning::Completed if length.cast_signed() >= 0 => Change::Written(start.saturating_sub(length)..start),
-            Meaning::Completed | Meaning::Truncated => Change::Written(WHOLE),
-            Meaning::BeginsAt(..) => Change::Begun(bytes(length, 1)),
-            Meaning::BeginsAtBlock(..) => Change::Begun(bytes(length, block)),
-            Meaning::BeginsAnywhere => Change::Begun(WHOLE),
+            Meaning::Completed if length.cast_signed() >= 0 => {
+                InodeChange::Written(start.saturating_sub(length)..start)
+            }
+            Meaning::Completed | Meaning::Truncated => InodeChange::Written(WHOLE),
+            Meaning::BeginsAt(..) => InodeChange::Begun(bytes(length, 1)),
+            Meaning::BeginsAtBlock(..) => InodeChange::Begun(bytes(length, block)),
+            Meaning::BeginsAnywhere => InodeChange::Begun(WHOLE),
         }
     }
 }
@@ -247,7 +249,7 @@ mod tests {
         let mut found = Vec::new();
         let each = |record: Record<'_>| found.push((record.inode, record.change(1, 1)));
         read(&[5, 12, 0].map(sample).concat(), &[DIRTIED.layout(FORMAT).unwrap()], each).unwrap();
-        assert_eq!(found, [5..6, 12..16, 0..2048].map(|pages| (7, Change::Written(pages))));
+        assert_eq!(found, [5..6, 12..16, 0..2048].map(|pages| (7, InodeChange::Written(pages))));
         assert!(DIRECT.layout(FORMAT).is_none());
     }
 

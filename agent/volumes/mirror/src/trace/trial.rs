@@ -13,7 +13,7 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{XattrFlags, setxattr};
 
 use super::ways::{Editor, UNIT, Way};
-use super::{Change, FileSystem, Subscription, Untraced};
+use super::{FileSystem, InodeChange, Subscription, Untraced};
 use crate::disk::sys::write_back;
 
 /// Bytes of each of the two files.
@@ -33,7 +33,7 @@ pub struct Trial {
 }
 
 /// What the kernel has reported about the files and their folder.
-struct Reported(Vec<(u64, Change)>);
+struct Reported(Vec<(u64, InodeChange)>);
 
 impl Trial {
     /// Creates the folder `dir`. It tries every way, unless the file system has passed that test already.
