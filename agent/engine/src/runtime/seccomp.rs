@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn the_architectures_are_those_of_this_machine() {
         let of = |profile: Value| translate(&profile.to_string(), &[], (6, 1)).map(|p| p["architectures"].clone());
-        let map = json!([{"architecture": "SCMP_ARCH_S390X"}, {"architecture": NATIVE.libseccomp, "subArchitectures": ["A", "B"]}]);
+        let native = json!({"architecture": NATIVE.libseccomp, "subArchitectures": ["A", "B"]});
+        let map = json!([{"architecture": "SCMP_ARCH_S390X"}, native]);
         let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "archMap": map});
         assert_eq!(of(profile.clone()).unwrap(), json!([NATIVE.libseccomp, "A", "B"]));
         assert_eq!(of(json!({"defaultAction": "SCMP_ACT_ALLOW"})).unwrap(), json!([NATIVE.libseccomp]));

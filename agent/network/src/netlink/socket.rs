@@ -163,7 +163,7 @@ impl Rtnl {
             _ => None,
         });
         Ok(routes
-            .filter_map(|(to, via, _)| match via {
+            .filter_map(|Route { to, via, .. }| match via {
                 Via::Link(link) | Via::Gateway(_, link) => Some((to, link)),
                 Via::Nowhere => None,
             })

@@ -393,7 +393,7 @@ mod tests {
                 keep_alive: false,
                 head: false,
             };
-            answer(&request, "10.1.2.3:40".parse().unwrap(), &server).0
+            answer(&request, "10.1.2.3:40".parse().unwrap(), &server).status
         };
         assert_eq!(ask("/health?status=503"), "503 Service Unavailable");
         assert_eq!(ask("/health"), "503 Service Unavailable");

@@ -224,7 +224,7 @@ impl Worker {
     }
 
     fn postpone(&mut self, reason: Reason) {
-        let (pause, _) = self.retry.failed();
+        let pause = self.retry.failed().pause;
         warn!(task.id = %self.unit.task.id, %reason, retry_in_seconds = pause.as_secs_f32(), "cannot restart a container");
         self.situation.prepared = false;
         self.runs.due = Some(Instant::now() + pause);

@@ -87,7 +87,8 @@ impl Scanner {
     pub fn scan(&mut self, block: &Block) -> io::Result<Option<(Origin, Vec<usize>)>> {
         self.sink.tick()?;
         Ok(self.select(block).unwrap_or_else(|error| {
-            tracing::debug!(segment = block.place.segment, offset = block.place.offset, %error, "a block of logs is skipped");
+            let Place { segment, offset } = block.place;
+            tracing::debug!(segment, offset, %error, "a block of logs is skipped");
             self.sink.report_damage();
             None
         }))

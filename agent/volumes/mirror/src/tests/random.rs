@@ -52,7 +52,8 @@ pub fn changes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<(&'st
     let name = || prop::sample::select(&NAMES[..]);
     let offset = || prop_oneof![0..SPAN, (0..12u64).prop_map(|half| half * BLOCK / 2)];
     let change = prop_oneof![
-        6 => (offset(), offset(), any::<u8>()).prop_map(|(offset, length, seed)| RandomChange::Write { offset, length, seed }),
+        6 => (offset(), offset(), any::<u8>())
+            .prop_map(|(offset, length, seed)| RandomChange::Write { offset, length, seed }),
         2 => offset().prop_map(RandomChange::Truncate),
         2 => (offset(), offset()).prop_map(|(offset, length)| RandomChange::Punch { offset, length }),
         1 => Just(RandomChange::Map),
