@@ -52,7 +52,15 @@ const STABLE: Duration = Duration::from_secs(10);
 /// Limit of simultaneous streams to managers. Further requests are refused.
 const MAX_STREAMS: usize = 512;
 /// Bounds of the heartbeat period that a manager can set.
-const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
+const MIN_HEARTBEAT: Duration = Duration::from_millis(100);
+const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// A manager that has accepted a session.
+struct FoundManager {
+    manager: SocketAddr,
+    link: Link,
+    welcome: Welcome,
+}
 
 /// The state of the session, for other parts of the daemon.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -151,7 +159,7 @@ impl Session {
 
     /// Finds a manager, and serves its session until it ends.
     async fn try_next(&mut self) {
-        let (manager, link, welcome) = self.find().await;
+        let FoundManager { manager, link, welcome } = self.find().await;
         info!(%manager, session = welcome.session, "session opened");
         self.dismissal = None;
         let began = Instant::now();
@@ -162,7 +170,7 @@ impl Session {
         self.after(manager, &ended);
     }
 
-    async fn find(&mut self) -> (SocketAddr, Link, Welcome) {
+    async fn find(&mut self) -> FoundManager {
         let mut dialling = Dialling::default();
         // Nodes that were not known as managers. Their failure says nothing about those.
         let mut candidates = BTreeSet::new();
@@ -186,7 +194,7 @@ impl Session {
             let opening =
                 async { tokio::time::timeout(OPENING, self.open(connected?)).await.unwrap_or(Err(Ended::Silent)) };
             match opening.await {
-                Ok((link, welcome)) => return (manager, link, welcome),
+                Ok((link, welcome)) => return FoundManager { manager, link, welcome },
                 Err(Ended::Transport(_) | Ended::Silent) if candidates.remove(&manager) => {}
                 Err(ended) => {
                     self.after(manager, &ended);
@@ -345,7 +353,10 @@ impl Session {
     /// Applies assignments, unless the node is leaving the cluster.
     async fn assign(&self, sets: Vec<Assignments>, pending: &mut PendingSets) -> Result<(), ApplyError> {
         pending.count += sets.len() as u64;
-        let Some(last) = sets.last().filter(|_| !*self.deps.leaving.borrow()) else { return Ok(()) };
+        let Some(last) = sets.last() else { return Ok(()) };
+        if *self.deps.leaving.borrow() {
+            return Ok(());
+        }
         debug!(index = last.index, messages = sets.len(), "assignments");
         let revision = self.deps.desired.apply_all(sets).await?;
         pending.waiting.push_back((revision, pending.count));
@@ -381,7 +392,7 @@ async fn send_heartbeats(
     clock: Clock,
 ) -> Result<!, Ended> {
     loop {
-        let period = (*periods.borrow_and_update()).clamp(HEARTBEAT.0, HEARTBEAT.1);
+        let period = (*periods.borrow_and_update()).clamp(MIN_HEARTBEAT, MAX_HEARTBEAT);
         send(&to_manager, AgentMessage::Heartbeat { at: clock() }).await?;
         tokio::select! {
             () = tokio::time::sleep(period) => {}

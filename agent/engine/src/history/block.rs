@@ -52,7 +52,10 @@ pub struct Decoder {
 }
 
 pub fn encode(container: ContainerId, origin: &Origin, lines: &Lines, cursor: Cursor) -> io::Result<Vec<u8>> {
-    let number = |n: usize| u32::try_from(n).ok().filter(|_| n <= MAX_PART).ok_or_else(|| invalid("is too large"));
+    let number = |n: usize| match u32::try_from(n) {
+        Ok(number) if n <= MAX_PART => Ok(number),
+        _ => Err(invalid("is too large")),
+    };
     let mut times = Vec::new();
     let mut lengths = Vec::new();
     let mut before = (0, 0);
@@ -71,7 +74,7 @@ pub fn encode(container: ContainerId, origin: &Origin, lines: &Lines, cursor: Cu
     for size in [origin.len(), text.len(), lines.text.len(), lines.entries.len()] {
         block.put_u32_le(number(size)?);
     }
-    let first = lines.span().unwrap_or_default().0;
+    let first = lines.span().unwrap_or_default().earliest;
     [first, cursor.last, cursor.file, cursor.offset].iter().for_each(|n| block.put_u64_le(*n));
     [&container.0[..], &origin, &index, &text].iter().for_each(|part| block.put_slice(part));
     seal(&mut block);

@@ -159,9 +159,9 @@ impl State {
 
     /// Names an image. `at` is the time in milliseconds if the tag is set here, `None` if it came from another node.
     pub fn set_name(&mut self, name: Reference, id: Digest, at: Option<u64>) {
-        match at.filter(|_| name.tag().is_some()) {
-            Some(at) => self.tagged.insert(name.clone(), at),
-            None => self.tagged.remove(&name),
+        match at {
+            Some(at) if name.tag().is_some() => self.tagged.insert(name.clone(), at),
+            _ => self.tagged.remove(&name),
         };
         self.names.insert(name, id);
     }
@@ -375,8 +375,14 @@ fn prepare(database: &Database) -> Result<u64, redb::Error> {
     Ok(format)
 }
 
-/// Records of images, names with ids, and tags with times.
-type Tables = (Vec<Vec<u8>>, Vec<(String, String)>, Vec<(String, u64)>);
+/// The content of the database.
+struct Tables {
+    images: Vec<Vec<u8>>,
+    /// Names with ids.
+    names: Vec<(String, String)>,
+    /// Tags with times.
+    tagged: Vec<(String, u64)>,
+}
 
 fn load(database: &Database, path: &Path) -> Result<State, ImageError> {
     let unreadable = |source: StorageError| ImageError::Storage { context: format!("read {}", path.display()), source };
@@ -395,9 +401,9 @@ fn load(database: &Database, path: &Path) -> Result<State, ImageError> {
             .iter()?
             .map(|entry| entry.map(|(name, at)| (name.value().to_owned(), at.value())))
             .collect::<Result<_, redb::StorageError>>()?;
-        Ok((images, names, tagged))
+        Ok(Tables { images, names, tagged })
     };
-    let (images, names, tagged) = read().map_err(|e| unreadable(e.into()))?;
+    let Tables { images, names, tagged } = read().map_err(|e| unreadable(e.into()))?;
     let mut state = State::default();
     for record in images {
         let record: ImageRecord = serde_json::from_slice(&record).map_err(|e| unreadable(e.into()))?;

@@ -17,7 +17,7 @@ use super::archive::archive_error;
 use super::catalog::StoredImage;
 use super::document::{Descriptor, Document, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::lease::Lease;
 
 const CONTEXT: &str = "cannot write the layer";
@@ -53,7 +53,7 @@ pub struct NewLayer {
 
 /// A step in the history (OCI image-spec, config.md).
 #[derive(Serialize)]
-struct Step<'a> {
+struct HistoryEntry<'a> {
     created: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     created_by: &'a str,
@@ -75,7 +75,9 @@ impl Images {
         if name.as_ref().is_some_and(|name| name.digest().is_some()) {
             return Err(ImageError::Invalid("cannot import digest reference".into()));
         }
-        name.iter().try_for_each(super::refuse_ambiguous)?;
+        if let Some(name) = &name {
+            super::refuse_ambiguous(name)?;
+        }
         let base: Digest = commit.base.parse().map_err(|_| ImageError::NotFound(commit.base.clone()))?;
         let lease = Arc::new(self.0.pins.lease());
         // Also an image that was removed by force: the container still has it.
@@ -143,7 +145,7 @@ impl Images {
         }
         let now = i64::try_from((self.0.clock)().0).unwrap_or(i64::MAX);
         let created = jiff::Timestamp::from_millisecond(now).unwrap_or(jiff::Timestamp::MAX).to_string();
-        let step = Step {
+        let step = HistoryEntry {
             created: &created,
             created_by: &commit.created_by,
             author: &commit.author,
@@ -168,7 +170,7 @@ impl Images {
             made["author"] = commit.author.as_str().into();
         }
         let document = made.to_string();
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs, document })
     }
 }

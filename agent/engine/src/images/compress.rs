@@ -18,6 +18,7 @@ use super::archive::archive_error;
 use super::catalog::{ImageRecord, StoredImage};
 use super::document::{Descriptor, Document, OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
 use super::error::{ImageError, blocking};
+use super::install::WrittenManifest;
 use super::lease::Lease;
 
 /// Bytes read at once.
@@ -73,7 +74,7 @@ impl Images {
             return Ok(image.clone());
         }
         let blobs = layers.iter().map(|layer| layer.digest).collect();
-        let (id, manifest) =
+        let WrittenManifest { id, manifest } =
             self.write_annotated(lease, image.record.document.as_bytes(), layers, before.annotations)?;
         let record = ImageRecord { manifest, blobs, index: None, ..image.record.clone() };
         let stored = Arc::new(StoredImage::new(record)?);
@@ -101,7 +102,9 @@ impl Images {
         blocking(move || {
             let _slot = slot;
             let content = &images.0.content;
-            if let Some(known) = level.is_none().then(|| images.known_blob(&diff_id, method, &lease)).flatten() {
+            if level.is_none()
+                && let Some(known) = images.known_blob(&diff_id, method, &lease)
+            {
                 return Ok(known);
             }
             let fail = |e| ImageError::io("compress", &content.path(&from), e);

@@ -16,7 +16,7 @@ use super::headers::has_unknown_coding;
 use super::local_response::LocalResponse;
 use crate::table::counters::Counters;
 use crate::table::task::{AVOID_REFUSING, Lease, Task};
-use crate::table::{Target, logins, socket};
+use crate::table::{RouteTarget, logins, socket};
 
 /// For one route of a node.
 const MAX_HELD: u32 = 1000;
@@ -33,7 +33,7 @@ struct Held<'a>(&'a Counters);
 /// the task of a sticky session.
 pub async fn send(
     exchange: &mut Exchange,
-    target: &Arc<Target>,
+    target: &Arc<RouteTarget>,
     options: &Route,
     mark: Option<u64>,
     mut request: Request<Upload>,
@@ -87,11 +87,13 @@ pub async fn send(
         };
         request = match (error.as_mut().and_then(TrySendError::take_message), copy) {
             (Some(unsent), _) if exchange.began.elapsed() < options.hold.max(Duration::from_secs(1)) => unsent,
-            (_, Some(copy)) if may_repeat => {
+            (_, Some((method, uri, headers))) if may_repeat => {
                 exchange.retries = exchange.retries + 1;
                 exchange.has_failed = true;
                 let mut again = Request::new(Upload::default());
-                (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = copy;
+                *again.method_mut() = method;
+                *again.uri_mut() = uri;
+                *again.headers_mut() = headers;
                 again
             }
             _ => return Err(error.and_then(|error| body::cause(&error.into_error())).unwrap_or(LocalResponse::Failed)),
@@ -102,7 +104,7 @@ pub async fn send(
 /// Holds the request until a task accepts a connection.
 async fn acquire(
     exchange: &mut Exchange,
-    target: &Target,
+    target: &RouteTarget,
     hold: Duration,
     mark: Option<u64>,
     is_repeatable: bool,

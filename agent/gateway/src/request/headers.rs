@@ -17,7 +17,7 @@ use skep_proto::model::route::{Route, TaskProtocol};
 use super::{Origin, with_path};
 use crate::connection::Client;
 use crate::table::task::Task;
-use crate::table::{Rule, Target};
+use crate::table::{RouteTarget, Rule};
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -120,15 +120,15 @@ pub fn to_task(
 ) {
     let headers = &mut head.headers;
     let host = headers.get(HOST).cloned().expect("the rule was found by it");
-    let forwarded_host = client.is_trusted.then(|| headers.get(&FORWARDED_HOST).cloned()).flatten();
+    let forwarded_host = if client.is_trusted { headers.get(&FORWARDED_HOST).cloned() } else { None };
     // CGI and its descendants read `_` in a name as `-`, and `Proxy` as HTTP_PROXY.
     let is_ours = |name: &str| matches!(name, "forwarded" | "x-real-ip" | "proxy") || name.starts_with("x-forwarded-");
-    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-").filter(|_| client.is_trusted) {
+    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-") {
         None | Some("for" | "proto" | "host") => false,
-        Some("prefix") => !route.strips_path,
-        Some(_) => true,
+        Some("prefix") => client.is_trusted && !route.strips_path,
+        Some(_) => client.is_trusted,
     };
-    let upgrade = headers.get(UPGRADE).filter(|_| upgrades).cloned();
+    let upgrade = if upgrades { headers.get(UPGRADE).cloned() } else { None };
     remove_hop_by_hop(headers, |name| {
         (is_ours(name) && !is_of_proxy(name)) || (name.contains('_') && is_ours(&name.replace('_', "-")))
     });
@@ -191,7 +191,7 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
 }
 
 /// The service and the task that a session's cookie names, if they still serve.
-pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target>, Option<u64>)> {
+pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<RouteTarget>, Option<u64>)> {
     if !rule.first().route.is_sticky {
         return None;
     }
@@ -205,7 +205,7 @@ pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target
     })
 }
 
-pub fn cookie(target: &Target, task: &Task, origin: &Origin) -> HeaderValue {
+pub fn cookie(target: &RouteTarget, task: &Task, origin: &Origin) -> HeaderValue {
     let path = if target.route.path.is_empty() { "/" } else { &target.route.path };
     let secure = if origin.is_https { "; Secure" } else { "" };
     value(format!("{COOKIE_NAME}={:x}; Path={path}; HttpOnly; SameSite=Lax{secure}", task.mark()))

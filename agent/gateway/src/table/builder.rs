@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::backend::{Backend, Members};
 use super::task::Task;
-use super::{Host, Rule, Table, Target};
+use super::{Host, RouteTarget, Rule, Table};
 use crate::connection::tls;
 use crate::request::auth::Passwords;
 use crate::request::filters::forward_auth;
@@ -27,7 +27,7 @@ pub struct Builder {
     urgent: Arc<Notify>,
     services: BTreeMap<ServiceId, Service>,
     /// The routes of each host, by address and service.
-    targets: BTreeMap<String, BTreeMap<(String, ServiceId), Arc<Target>>>,
+    targets: BTreeMap<String, BTreeMap<(String, ServiceId), Arc<RouteTarget>>>,
     certificates: BTreeMap<String, Managed>,
     owners: BTreeMap<TaskId, ServiceId>,
     /// Tasks that have left the table with requests in flight.
@@ -41,7 +41,7 @@ struct Service {
     backend: Arc<Backend>,
     orders: Option<Arc<RoutedService>>,
     /// By address.
-    targets: BTreeMap<String, Arc<Target>>,
+    targets: BTreeMap<String, Arc<RouteTarget>>,
     /// Those of the routes that do not lead to its own tasks, by address.
     listed: BTreeMap<String, Arc<Backend>>,
     /// With whether each is a canary.
@@ -56,8 +56,15 @@ struct Managed {
 
 impl Builder {
     pub fn new(urgent: Arc<Notify>) -> Self {
-        let (services, targets, certificates, owners, withdrawn, touched) = Default::default();
-        Self { urgent, services, targets, certificates, owners, withdrawn, touched }
+        Self {
+            urgent,
+            services: Default::default(),
+            targets: Default::default(),
+            certificates: Default::default(),
+            owners: Default::default(),
+            withdrawn: Default::default(),
+            touched: Default::default(),
+        }
     }
 
     /// On return no request begins on a task that the request has removed.
@@ -180,7 +187,8 @@ impl Builder {
         for (mut route, is_reserved) in routes.chain(reserved) {
             let mut backend = &service.backend;
             if let Some(port) = ports.get(&route.address()) {
-                (route.port, backend) = (*port, &*service.listed.entry(route.address()).or_default());
+                backend = &*service.listed.entry(route.address()).or_default();
+                route.port = *port;
             }
             let address = route.address();
             let host = route.host.clone();
@@ -192,7 +200,7 @@ impl Builder {
                 }
                 Tls::None | Tls::Internal | Tls::Acme => None,
             };
-            let target = Arc::new(Target {
+            let target = Arc::new(RouteTarget {
                 earlier_port: orders.as_ref().and_then(|orders| orders.earlier_ports.get(&address).copied()),
                 backend: Arc::clone(backend),
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
@@ -278,8 +286,8 @@ impl Builder {
             self.targets.remove(name);
             return None;
         };
-        let managed =
-            self.certificates.get(name).filter(|_| targets.values().any(|target| target.route.tls != Tls::None));
+        let has_tls = targets.values().any(|target| target.route.tls != Tls::None);
+        let managed = if has_tls { self.certificates.get(name) } else { None };
         let is_ordered = targets.values().any(|target| target.route.tls == Tls::Acme);
         let own = targets.values().filter_map(|target| Some((&target.route.tls, target.certificate.as_ref()?)));
         let mut host = Host {
@@ -288,7 +296,7 @@ impl Builder {
                 .map(|(_, own)| Arc::clone(own))
                 .or_else(|| managed?.certificate.clone())
                 // That of a secret serves until the first one has been ordered.
-                .or_else(|| before.filter(|_| is_ordered)?.certificate.clone()),
+                .or_else(|| if is_ordered { before?.certificate.clone() } else { None }),
             challenge: managed.and_then(|managed| managed.challenge.clone()),
             thumbprint: managed.map(|managed| managed.thumbprint.clone()).unwrap_or_default(),
             ..Host::default()

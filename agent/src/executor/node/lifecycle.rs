@@ -24,7 +24,7 @@ use skep_proto::model::{ContainerId, ContainerSpec, Health, TaskId, TaskState};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::pod::probe_action::{Target, run_action};
+use super::pod::probe_action::{ProbeTarget, run_action};
 use super::pod::watchers::Watched;
 use super::pod::{self, Member, Probed};
 use super::pod_variables::Turn;
@@ -287,7 +287,8 @@ impl NodeExecutor {
     /// Probes a container if it runs.
     fn watch(&self, unit: &TaskUnit, index: usize, sandbox: Option<&Sandbox>, fresh: bool) {
         let spec = &unit.spec.task.containers[index];
-        let (Some(pod), id) = (&spec.pod, unit.container_id(index)) else { return };
+        let Some(pod) = &spec.pod else { return };
+        let id = unit.container_id(index);
         let Ok(container) = self.runner.containers.inspect(id) else { return };
         if pod.details.is_some() && (fresh || is_live(container.state.status)) {
             self.live_pods().insert(unit.task.id);
@@ -472,8 +473,8 @@ impl NodeExecutor {
 }
 
 /// Where probes and hooks reach a container: in its sandbox, or on the node's own network.
-fn target(container: ContainerId, sandbox: Option<&Sandbox>) -> Target {
-    Target {
+fn target(container: ContainerId, sandbox: Option<&Sandbox>) -> ProbeTarget {
+    ProbeTarget {
         container,
         netns: sandbox.map(|sandbox| sandbox.netns.clone()),
         address: sandbox.and_then(|sandbox| sandbox.own_addresses().next()).unwrap_or(Ipv4Addr::LOCALHOST.into()),

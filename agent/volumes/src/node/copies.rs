@@ -63,22 +63,21 @@ pub struct NodeCopies {
 impl NodeCopies {
     pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>, pending_hooks: PathBuf) -> Self {
         let workers = Workers { peers: volumes.peers.clone() };
-        let (folders, targets, mirrors, standbys, leasing, offers, grants, tracing, recovered) = Default::default();
         Self {
             volumes,
             workers,
             engine,
-            folders,
-            targets,
-            mirrors,
-            standbys,
-            leasing,
-            offers,
-            grants,
-            tracing,
+            folders: Default::default(),
+            targets: Default::default(),
+            mirrors: Default::default(),
+            standbys: Default::default(),
+            leasing: Default::default(),
+            offers: Default::default(),
+            grants: Default::default(),
+            tracing: Default::default(),
             scrubs: Scrubs::default(),
             pending_hooks,
-            recovered,
+            recovered: Default::default(),
         }
     }
 
@@ -321,9 +320,11 @@ impl CopyStore for NodeCopies {
             }
             // A copy of a volume that is on this node now is outdated for certain.
             let is_here = orders.primaries.iter().any(|order| order.volumes.contains(&name));
-            match COPY_LIFE.checked_sub(age).filter(|_| !is_here) {
-                Some(left) => next = Some(next.map_or(left, |next: Duration| next.min(left)) + Duration::from_secs(1)),
-                None => {
+            match COPY_LIFE.checked_sub(age) {
+                Some(left) if !is_here => {
+                    next = Some(next.map_or(left, |next: Duration| next.min(left)) + Duration::from_secs(1))
+                }
+                _ => {
                     let first = name.clone();
                     self.on_standby(&first, move |volumes| {
                         volumes.remove_copy(Shelf::Standbys, &name).map_err(permanent)

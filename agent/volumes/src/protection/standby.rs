@@ -116,8 +116,8 @@ impl Protector {
     pub(super) async fn stand_by(self: Arc<Self>, first: StandbyOrder) {
         let grants = self.store.grants().register(first.epoch);
         let report = Report::new(&self.describe, &first.volumes[0], first.epoch);
-        let (copied, succeed, hurry) = Default::default();
-        let rounds = Rounds { report, copied, succeed, hurry };
+        let rounds =
+            Rounds { report, copied: Default::default(), succeed: Default::default(), hurry: Default::default() };
         let copy = async {
             let groups = |orders: &Arc<VolumeOrders>| {
                 Some(orders.standbys.iter().filter_map(|order| order.volumes.first().cloned()).collect::<Vec<_>>())
@@ -156,7 +156,10 @@ impl Protector {
         let mut following = std::pin::pin!(self.follow(order, grants, rounds));
         let next = self.until_changed(order, &mut following).await;
         let is_fenced = next.fence.is_some() && next.is_leased && !next.is_promoted && next.owner == order.owner;
-        let Some(owner) = next.owner.filter(|_| is_fenced) else { return next };
+        if !is_fenced {
+            return next;
+        }
+        let Some(owner) = next.owner else { return next };
         grants.update(|grantor| grantor.owner = None);
         tokio::select! {
             biased;

@@ -18,7 +18,7 @@ use crate::request::exchange::Exchange;
 use crate::request::local_response::LocalResponse;
 use crate::request::{Selection, forward, headers};
 use crate::table::task::Lease;
-use crate::table::{Rule, Target};
+use crate::table::{RouteTarget, Rule};
 
 /// For finding a task and for its answer together. The service's own `hold` and `timeout` may be shorter.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,7 +59,7 @@ pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) ->
         asked.push(auth);
         let server = client.gateway.table.load().authenticator(auth, route);
         let server = server.ok_or(Denial::Local(LocalResponse::Incomplete))?;
-        let question = question(client, selection, head, &request, (auth, &server.route));
+        let question = question(client, selection, head, &request, auth, &server.route);
         let answer = ask(client, &server, question.ok_or(Denial::Local(LocalResponse::Invalid))?).await;
         let (response, lease) = answer.ok_or(Denial::Local(LocalResponse::NoAuthentication))?;
         match (response.status().as_u16(), &auth.sign_in) {
@@ -112,7 +112,8 @@ fn question(
     selection: &Selection,
     original: &Parts,
     request: &Variables<'_>,
-    (auth, server): (&ForwardAuth, &Route),
+    auth: &ForwardAuth,
+    server: &Route,
 ) -> Option<Request<Upload>> {
     let (mut head, ()) = Request::get(format!("{}{}", auth.path, auth.query)).body(()).ok()?.into_parts();
     head.version = original.version;
@@ -136,7 +137,7 @@ fn question(
 /// It counts as a request of the service's route, so it wakes and scales the service.
 async fn ask(
     client: &Arc<Client>,
-    server: &Arc<Target>,
+    server: &Arc<RouteTarget>,
     question: Request<Upload>,
 ) -> Option<(Response<Incoming>, Lease)> {
     let mut exchange = Exchange::begin(client);

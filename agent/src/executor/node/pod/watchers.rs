@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::Probed;
-use super::probe_action::{Target, run_action};
+use super::probe_action::{ProbeTarget, run_action};
 use super::probes::{Kind, Probes};
 
 /// Limit for a hook after the start.
@@ -38,7 +38,7 @@ pub struct Watched {
     /// The container's name in the task.
     pub name: String,
     pub pod: PodContainer,
-    pub target: Target,
+    pub target: ProbeTarget,
     /// How long the container has run.
     pub ran: Duration,
     /// An earlier process found it ready.
@@ -52,7 +52,7 @@ impl Watchers {
     pub fn watch(&self, containers: &Containers, watched: Watched) {
         let Watched { task, ref pod, ref target, ran, serving, .. } = watched;
         let id = target.container;
-        let hook = pod.post_start.clone().filter(|_| watched.fresh);
+        let hook = if watched.fresh { pod.post_start.clone() } else { None };
         if hook.is_none() && Kind::ALL.iter().all(|kind| kind.of(pod).is_none()) {
             return;
         }

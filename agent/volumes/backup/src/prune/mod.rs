@@ -81,7 +81,7 @@ fn prune_once(session: &Session, lock: &Lock, snapshots: &mut Snapshots, haste: 
     })?;
     let mut entries = Vec::new();
     let due = packs.iter().zip(&needed).zip(&mut fates).filter(|(_, fate)| **fate == Fate::Repack);
-    let due = due.map(|((pack, needed), fate)| (pack.entry.id, &needed[..], fate));
+    let due = due.map(|((pack, needed), fate)| copies::DuePack { id: pack.entry.id, needed: &needed[..], fate });
     if let Err(error) = copies::repack(session, due, &mut entries, &mut failure) {
         cancel_repack(&mut fates);
         failure = Some(error);
@@ -110,7 +110,9 @@ fn cancel_repack(fates: &mut [Fate]) {
 fn changed_entries(packs: Vec<Pack>, fates: &[Fate], files: &mut [File], now: Timestamp) -> Vec<IndexedPack> {
     for (pack, fate) in packs.iter().zip(fates) {
         let was = if pack.is_marked { pack.entry.time.map(Fate::Marked) } else { Some(Fate::Keep) };
-        pack.file.into_iter().for_each(|file| files[file].is_outdated |= was != Some(*fate));
+        if let Some(file) = pack.file {
+            files[file].is_outdated |= was != Some(*fate);
+        }
     }
     // Each backup adds a small file.
     if files.iter().filter(|file| file.blobs < INDEX_BLOBS).count() > 1 {
