@@ -43,7 +43,7 @@ pub struct Exported {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
-    #[error("{}", Vec::from_iter(.0.iter().map(Obstacle::to_string)).join("\n"))]
+    #[error("{}", .0.iter().map(Obstacle::to_string).collect::<Vec<_>>().join("\n"))]
     Obstacles(Vec<Obstacle>),
     #[error("service {name}: its manifest makes no service")]
     NoService { name: String },

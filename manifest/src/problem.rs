@@ -159,7 +159,9 @@ impl Problems {
     }
 
     pub(crate) fn keep(&mut self, file: FileId, text: &str, need: Need) {
-        self.files.get_mut(file.position()).into_iter().for_each(|file| file.kept = Some((text.to_owned(), need)));
+        if let Some(file) = self.files.get_mut(file.position()) {
+            file.kept = Some((text.to_owned(), need));
+        }
     }
 
     /// By path. A file that was read twice has the greater need.
@@ -183,15 +185,15 @@ impl Problems {
     }
 
     fn push(&mut self, problem: Problem) {
-        let own = self.files.get_mut(problem.location.file.position()).filter(|_| self.are_separate);
+        let own = if self.are_separate { self.files.get_mut(problem.location.file.position()) } else { None };
         self.more += usize::from(!keep(problem, &mut self.problems, own.map(|file| &mut file.problems)));
     }
 
     /// Whether a file has a problem, which may be the cause of another one.
     pub fn has_any_in(&self, file: FileId) -> bool {
-        match self.files.get(file.position()).filter(|_| self.are_separate) {
-            Some(file) => !file.problems.is_empty(),
-            None => self.count() > 0,
+        match self.files.get(file.position()) {
+            Some(file) if self.are_separate => !file.problems.is_empty(),
+            _ => self.count() > 0,
         }
     }
 
@@ -237,7 +239,7 @@ impl Problems {
     }
 
     fn push_warning(&mut self, warning: Problem) {
-        let own = self.files.get_mut(warning.location.file.position()).filter(|_| self.are_separate);
+        let own = if self.are_separate { self.files.get_mut(warning.location.file.position()) } else { None };
         self.more_warnings += u32::from(!keep(warning, &mut self.warnings, own.map(|file| &mut file.warnings)));
     }
 
@@ -329,7 +331,9 @@ fn keep(mut problem: Problem, all: &mut Vec<Problem>, own: Option<&mut Vec<usize
         None => (all.contains(&problem), all.len() < MAX_PROBLEMS),
     };
     if !is_known && has_room {
-        own.into_iter().for_each(|own| own.push(all.len()));
+        if let Some(own) = own {
+            own.push(all.len());
+        }
         all.push(problem);
     }
     is_known || has_room

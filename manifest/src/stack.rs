@@ -107,7 +107,9 @@ impl Stack {
         for task in self.parts.services.iter_mut().map(|service| &mut service.spec.task) {
             let of_steps = task.pre_deploy.iter_mut().map(|step| &mut step.image);
             for image in task.containers.iter_mut().map(|container| &mut container.image).chain(of_steps) {
-                names.get(&full_image(image)).into_iter().for_each(|own| image.clone_from(own));
+                if let Some(own) = names.get(&full_image(image)) {
+                    image.clone_from(own);
+                }
             }
         }
     }

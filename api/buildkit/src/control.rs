@@ -65,8 +65,11 @@ impl Service {
         if let Some(failure) = returned.error {
             return Err(error::returned(&failure));
         }
+        if request.internal {
+            return Ok(SolveResponse::default());
+        }
         let result = returned.result.and_then(|result| result.result);
-        let Some(frontend_result::Result::Ref(result)) = result.filter(|_| !request.internal) else {
+        let Some(frontend_result::Result::Ref(result)) = result else {
             return Ok(SolveResponse::default());
         };
         if result.id.is_empty() {

@@ -64,7 +64,10 @@ impl Page {
 
 /// A server-sent event (HTML standard, 9.2); `None` without pieces.
 fn message(pieces: &[&str]) -> Option<Bytes> {
-    let json = serde_json::to_string(pieces).ok().filter(|_| !pieces.is_empty())?;
+    if pieces.is_empty() {
+        return None;
+    }
+    let json = serde_json::to_string(pieces).ok()?;
     Some(Bytes::from(format!("data: {json}\n\n")))
 }
 

@@ -126,7 +126,8 @@ fn route(method: &Method, path: &str) -> Option<(&'static str, &'static str)> {
         }
         allowed.len() == parts.len() && allowed.iter().zip(&parts).all(|(a, b)| *a == "*" || a == b)
     };
-    READABLE.into_iter().find(matches).filter(|_| [Method::GET, Method::HEAD, Method::OPTIONS].contains(method))
+    let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(method);
+    if is_read { READABLE.into_iter().find(matches) } else { None }
 }
 
 /// The visible part of an answer.

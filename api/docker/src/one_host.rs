@@ -197,7 +197,10 @@ pub(crate) fn applied_project(labels: &Labels) -> Option<&String> {
 pub(crate) async fn check_creation(app: &App, labels: &Labels) -> Result<(), ApiError> {
     // Installers set the project's label alone, to group their own containers with it.
     let is_of_compose = labels.keys().any(|key| key.starts_with(COMPOSE_LABELS) && key != PROJECT_LABEL);
-    let Some(project) = labels.get(PROJECT_LABEL).filter(|_| is_of_compose) else { return Ok(()) };
+    if !is_of_compose {
+        return Ok(());
+    }
+    let Some(project) = labels.get(PROJECT_LABEL) else { return Ok(()) };
     let is_applied = match app.control() {
         Ok(control) => is_applied(&*control.state(), project),
         Err(_) => app

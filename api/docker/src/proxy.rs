@@ -33,7 +33,8 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
     let mut parts = path.splitn(4, '/').skip(1);
     let kind = parts.next();
     let id = parts.next().map(decode);
-    let verb = parts.next().filter(|_| request.method() == Method::POST && kind == Some("containers"));
+    let is_container_action = request.method() == Method::POST && kind == Some("containers");
+    let verb = if is_container_action { parts.next() } else { None };
     let is_attach = verb == Some("attach");
     if let (Some("build"), Ok(control)) = (kind, app.control()) {
         crate::routes::build_logins::add(&mut request, &skep_operations::logins::stored(&*control.state()));

@@ -12,8 +12,10 @@ const SHARE: &str = "targetCPUUtilizationPercentage";
 
 /// Turns such a call into one of `v2`. Returns the spec that it had; `None` for any other call.
 pub async fn upgrade(call: &mut Call) -> Result<Option<Value>, Refusal> {
-    let rest = call.path.strip_prefix("/apis/autoscaling/v1/").filter(|_| call.method == Method::POST);
-    let Some(rest) = rest else { return Ok(None) };
+    if call.method != Method::POST {
+        return Ok(None);
+    }
+    let Some(rest) = call.path.strip_prefix("/apis/autoscaling/v1/") else { return Ok(None) };
     call.path = format!("/apis/autoscaling/v2/{rest}");
     let mut object = call.object().await?;
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {

@@ -97,12 +97,12 @@ pub fn root(custom: &[Kind], is_core: bool, aggregated: bool) -> Value {
             json!({"metadata": {"name": group}, "versions": versions})
         };
         return json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {},
-            "items": Vec::from_iter(groups.map(item))});
+            "items": groups.map(item).collect::<Vec<_>>()});
     }
     if is_core {
         return json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": []});
     }
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": Vec::from_iter(groups.map(describe))})
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.map(describe).collect::<Vec<_>>()})
 }
 
 fn describe((group, versions): (&str, Vec<&str>)) -> Value {

@@ -118,10 +118,9 @@ fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(Stri
     let by_number = items(&object["spec"]["ports"])
         .find(|port| number(&port["port"]).is_some_and(|own| to.port.parse() == Ok(own)));
     let wanted = by_number.map_or_else(|| to.port.to_owned(), name_of);
-    let endpoints = world
-        .get(known("Endpoints"), namespace, to.name)
-        .filter(|_| object["spec"]["selector"].is_object())
-        .unwrap_or_default();
+    let has_selector = object["spec"]["selector"].is_object();
+    let endpoints =
+        if has_selector { world.get(known("Endpoints"), namespace, to.name).unwrap_or_default() } else { Value::Null };
     let mut ready = Vec::new();
     for subset in items(&endpoints["subsets"]) {
         let port = items(&subset["ports"]).find(|port| name_of(port) == wanted).and_then(|port| number(&port["port"]));

@@ -166,7 +166,7 @@ impl Call {
             return Ok(None);
         }
         let is_allowed = count == 1 && self.user.role == Role::Admin;
-        let user = headers.get("impersonate-user").and_then(|name| name.to_str().ok()).filter(|_| is_allowed);
+        let user = if is_allowed { headers.get("impersonate-user").and_then(|name| name.to_str().ok()) } else { None };
         let refusal = || {
             Refusal::forbidden(
                 "only system:serviceaccount:NAMESPACE:NAME can be impersonated, without groups, by an admin or an account",

@@ -80,10 +80,10 @@ impl Selector {
             is_escaped = c == '\\' && !was_escaped;
             c == ',' && !was_escaped
         });
+        let requirements =
+            if labels.trim().is_empty() { Vec::new() } else { terms.map(label).collect::<Result<_, _>>()? };
         Ok(Self {
-            labels: LabelSelector {
-                requirements: terms.filter(|_| !labels.trim().is_empty()).map(label).collect::<Result<_, _>>()?,
-            },
+            labels: LabelSelector { requirements },
             fields: fields.filter(|term| !term.is_empty()).map(|term| field(kind, term)).collect::<Result<_, _>>()?,
         })
     }
@@ -155,7 +155,8 @@ fn field(kind: Option<&Kind>, term: &str) -> Result<Term, String> {
     let invalid = || format!("invalid field selector: can't understand {term:?}");
     let (name, written) = term.split_once('=').ok_or_else(invalid)?;
     let (name, is_negated) = name.strip_suffix('!').map_or((name, false), |name| (name, true));
-    let mut written = written.strip_prefix('=').filter(|_| !is_negated).unwrap_or(written).chars();
+    let written = if is_negated { written } else { written.strip_prefix('=').unwrap_or(written) };
+    let mut written = written.chars();
     let mut value = String::new();
     while let Some(c) = written.next() {
         value.push(match c {

@@ -27,9 +27,12 @@ impl Backend {
             }
             Action::SetImage { service, image } => {
                 self.update(service, |spec| {
-                    let container = spec.task.containers.first_mut().filter(|_| !image.trim().is_empty());
                     let missing = || ControlError::InvalidArgument("the service needs an image".into());
-                    image.trim().clone_into(&mut container.ok_or_else(missing)?.image);
+                    if image.trim().is_empty() {
+                        return Err(missing());
+                    }
+                    let container = spec.task.containers.first_mut().ok_or_else(missing)?;
+                    image.trim().clone_into(&mut container.image);
                     Ok(())
                 })
                 .await

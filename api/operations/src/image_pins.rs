@@ -378,7 +378,7 @@ pub(crate) fn by_age(a: &SharedManifest, b: &SharedManifest) -> Ordering {
 fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
     let SharedManifest { manifest, index, is_local, platform, .. } = shared;
     let given = reference.split_once('@').map(|(_, digest)| digest);
-    let index = index.as_ref().filter(|_| !is_local);
+    let index = if *is_local { None } else { index.as_ref() };
     let digest = given.or(index.map(String::as_str)).map_or_else(|| Digest::of(manifest).to_string(), str::to_owned);
     let document: serde_json::Value = serde_json::from_slice(manifest).unwrap_or_default();
     let media_type = match index {

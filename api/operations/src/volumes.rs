@@ -200,7 +200,7 @@ fn backup_status(record: &ClusterVolume, progress: Option<MoveProgress>) -> Opti
     let is_running = record.backup_run.is_some();
     let history = record.backups.clone().unwrap_or_default();
     let error = history.failure.map(|failure| failure.reason).unwrap_or_default();
-    let progress = progress.filter(|_| is_running);
+    let progress = if is_running { progress } else { None };
     let status = BackupStatus { schedule, last: history.last, error, damage: history.damage, is_running, progress };
     (status != BackupStatus::default()).then_some(status)
 }

@@ -90,7 +90,7 @@ fn row(arg: &Arg) -> Option<String> {
     if let Some(variable) = arg.get_env() {
         write!(help, " (`{}`)", variable.display()).unwrap();
     }
-    let short = arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
+    let short = if arg.get_long().is_some() { arg.get_short().map(|short| format!("-{short}, ")) } else { None };
     let row = format!("`{}{arg}` \0 {}", short.unwrap_or_default(), help.trim()).replace('|', "\\|");
     (!help.is_empty() || !arg.is_positional()).then(|| format!("| {} |\n", row.replace('\0', "|")))
 }

@@ -202,7 +202,9 @@ impl Program {
             // An earlier build, or the empty file below it.
             Ok(_) => _ = unmount(&self.path, UnmountFlags::DETACH),
             Err(_) => {
-                self.path.parent().into_iter().try_for_each(fs::create_dir_all)?;
+                if let Some(parent) = self.path.parent() {
+                    fs::create_dir_all(parent)?;
+                }
                 File::create(&self.path)?;
             }
         }

@@ -433,7 +433,7 @@ fn task_memory(mount: &Value) -> Option<String> {
     let options = &mount["VolumeOptions"];
     let driver = &options["DriverConfig"]["Options"];
     let is_it = options["Scratch"] == true && driver["type"] == "tmpfs";
-    driver["o"].as_str().filter(|_| is_it).map(str::to_owned)
+    if is_it { driver["o"].as_str().map(str::to_owned) } else { None }
 }
 
 /// The options of a tmpfs that the long form of a volume cannot express.

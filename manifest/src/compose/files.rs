@@ -175,7 +175,12 @@ fn read_declared(kind: FileKind, entry: &Entry, scope: &Scope<'_>, problems: &mu
             "content" if kind == FileKind::Config => {
                 sources.push(Source::Content(text(value, "content", problems), location));
             }
-            "external" => sources.extend(external(value, &mut name, problems).then_some(Source::External)),
+            "external" => {
+                let is_external = external(value, &mut name, problems);
+                if is_external {
+                    sources.push(Source::External);
+                }
+            }
             "name" => name = Some(text(value, "name", problems)),
             "labels" => labels.extend(pairs(value, "labels", problems)),
             "template_driver" => {

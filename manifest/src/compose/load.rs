@@ -90,7 +90,7 @@ fn name(
 }
 
 fn profiles(options: &Options, variables: &Variables) -> Vec<String> {
-    let listed = variables.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
+    let listed = if options.profiles.is_empty() { variables.get("COMPOSE_PROFILES") } else { None };
     let listed = listed.into_iter().flat_map(|v| v.split(',')).map(|p| p.trim().to_owned()).filter(|p| !p.is_empty());
     options.profiles.iter().cloned().chain(listed).collect()
 }

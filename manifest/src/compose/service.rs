@@ -114,7 +114,9 @@ impl<'a> Reader<'a> {
         match field.key.as_str() {
             "image" => {
                 container.image = text(value, "image", problems);
-                crate::check::image(&container.image).into_iter().for_each(|text| problems.add(value.location, text));
+                if let Some(text) = crate::check::image(&container.image) {
+                    problems.add(value.location, text);
+                }
             }
             "command" => {
                 container.args = command(value, "command", problems);

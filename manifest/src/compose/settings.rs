@@ -38,7 +38,7 @@ pub fn service(spec: &mut ServiceSpec, entry: &Entry, problems: &mut Problems) {
     settings::normalise_service(spec);
     let own = mistakes::of_service(spec).filter(|mistake| !mistake.is_unsafe && mistake.found_on != Object::Volume);
     for mistake in own.take(MAX_REPORTED) {
-        let deploy = entry.value.get("deploy").filter(|_| mistake.found_on == Object::Service);
+        let deploy = if mistake.found_on == Object::Service { entry.value.get("deploy") } else { None };
         warn(&mistake, deploy.unwrap_or(&entry.value), problems);
     }
     if spec.has_routes() {
@@ -54,7 +54,10 @@ fn spread_guards(labels: &mut Labels, service: &Node) {
     let Some(Value::Sequence(routes)) = service.get("x-route").map(|node| &node.value) else { return };
     for option in ["allow", "basic-auth", "forward-auth", "forward-auth-headers", "forward-auth-sign-in"] {
         let is_of_first = routes.first().is_some_and(|first| first.get(option).is_some());
-        let Some(value) = labels.get(&format!("{ROUTE_LABEL}.{option}")).filter(|_| !is_of_first).cloned() else {
+        if is_of_first {
+            continue;
+        }
+        let Some(value) = labels.get(&format!("{ROUTE_LABEL}.{option}")).cloned() else {
             continue;
         };
         for route in (2..=routes.len()).map(|number| format!("{ROUTE_LABEL}.{number}")) {
@@ -71,7 +74,8 @@ fn stray_guards(mapping: &Node, labels: &Labels, problems: &mut Problems) {
         let Some(name) = field.key.strip_prefix("x-") else { continue };
         let mistake = mistakes::of_extension(&field.key, Object::ComposeService);
         let is_route = mistake.and_then(|mistake| mistake.meant).is_some_and(|meant| meant.key == "x-route");
-        let inner = entries(&field.value).iter().filter(|_| is_route).map(|inner| inner.key.as_str());
+        let options = if is_route { entries(&field.value) } else { &[] };
+        let inner = options.iter().map(|inner| inner.key.as_str());
         for name in inner.chain([name]) {
             let (option, label) = match name.to_lowercase().replace(['-', '_'], "").as_str() {
                 "allow" | "allowlist" | "whitelist" => ("allow", ROUTE_ALLOW_LABEL),

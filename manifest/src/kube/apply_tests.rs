@@ -122,7 +122,8 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
             // They differ in where the node finds the values of ConfigMaps and Secrets.
             let mut spec = applied.whole_spec();
             for container in &mut spec.task.containers {
-                (container.secrets, container.configs) = Default::default();
+                container.secrets = Vec::new();
+                container.configs = Vec::new();
                 let pod = container.pod.as_mut().unwrap().details.as_mut().unwrap();
                 let files = pod.folders.iter_mut().flat_map(|folder| &mut folder.files).map(|file| &mut file.from);
                 let all = pod.variables.iter_mut().map(|variable| &mut variable.from).chain(files);
@@ -244,7 +245,7 @@ fn an_export_has_the_policies_and_changes_nothing() {
     let (_, observed) = apply(&stack, observed, &["demo_site.index.html"]);
     let exported = |seen: &skep_core::apply::plan::FileSeen| {
         let file = stack.parts.files.iter().find(|file| Some(&file.name) == seen.same_as.as_ref())?;
-        let content = file.content.clone().filter(|_| file.kind == FileKind::Config);
+        let content = if file.kind == FileKind::Config { file.content.clone() } else { None };
         Some((
             (seen.kind, seen.name.clone()),
             ExportedFile { key: Some(file.key.clone()), content, is_template: false },

@@ -156,17 +156,7 @@ impl Build<'_> {
         if workload.kind == Kind::StatefulSet || workload.is_indexed {
             pod.containers.iter_mut().for_each(|container| container.hostname = format!("{}-{ORDINAL}", meta.name));
         }
-        let all = self.objects.services.iter().enumerate();
-        let services: Vec<(usize, &Service)> = all
-            .filter(|(_, service)| {
-                service.meta.namespace == meta.namespace
-                    && !service.selector.is_empty()
-                    && service.selector.matches(&workload.template.meta.labels)
-                    && is_behind(workload, service, &pod)
-            })
-            .collect();
-        selected.extend(services.iter().map(|(index, _)| *index));
-        let services: Vec<&Service> = services.into_iter().map(|(_, service)| service).collect();
+        let services = selecting(self.objects, workload, &pod, selected);
         let has_details = context.has_details();
         let is_cut_off = pod.host_network && !context.has_host_relay();
         let services = if has_details && is_cut_off { unreached(&services, meta, problems) } else { services };
@@ -273,7 +263,7 @@ impl Build<'_> {
         let meta = context.owner;
         let has_details = context.has_details();
         if has_order && !meta.is_docker() {
-            let failures = workload.attempts.filter(|_| has_details && workload.mode.is_job());
+            let failures = if has_details && workload.mode.is_job() { workload.attempts } else { None };
             return Order { failures, ..workload.order };
         }
         let is_several = !matches!(workload.mode, ServiceMode::Replicated { replicas: 0 | 1 });
@@ -301,6 +291,27 @@ impl Build<'_> {
             .chain(object);
         own.chain(of_stack).collect()
     }
+}
+
+/// The Services that route to the pods of a workload. Adds their positions to `selected`.
+fn selecting<'a>(
+    objects: &'a Objects,
+    workload: &Workload,
+    pod: &Pod,
+    selected: &mut BTreeSet<usize>,
+) -> Vec<&'a Service> {
+    let mut services = Vec::new();
+    for (index, service) in objects.services.iter().enumerate() {
+        if service.meta.namespace == workload.meta.namespace
+            && !service.selector.is_empty()
+            && service.selector.matches(&workload.template.meta.labels)
+            && is_behind(workload, service, pod)
+        {
+            selected.insert(index);
+            services.push(service);
+        }
+    }
+    services
 }
 
 /// No Service reaches pods on the node's network that have no relay. Their endpoints are listed all the same.
@@ -447,7 +458,7 @@ fn restart(workload: &Workload, pod: &Pod, problems: &mut Problems) -> Option<Re
         Restart::Never if workload.mode.is_job() => RestartCondition::OnFailure,
         Restart::Never => RestartCondition::None,
     };
-    let max_attempts = workload.attempts.filter(|_| condition != RestartCondition::Any);
+    let max_attempts = if condition == RestartCondition::Any { None } else { workload.attempts };
     Some(match max_attempts {
         // For Docker, zero attempts means no limit.
         Some(0) => RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() },

@@ -297,7 +297,10 @@ fn declared_secrets(
     let mut files = Vec::new();
     for node in given {
         let key = key_of(node);
-        let Some(data) = objects.data(FileKind::Secret, &key.1, &key.2).filter(|_| key.0 == "Secret") else { continue };
+        if key.0 != "Secret" {
+            continue;
+        }
+        let Some(data) = objects.data(FileKind::Secret, &key.1, &key.2) else { continue };
         for name in names.get(&key).into_iter().flat_map(BTreeMap::keys) {
             let Some((content, location)) = data.values.get(name).filter(|(content, _)| !content.0.is_empty()) else {
                 continue;
@@ -376,7 +379,7 @@ fn to_json(node: &Node) -> Value {
 pub(super) fn to_typed_json(key: &str, node: &Node) -> Value {
     match &node.value {
         yaml::Value::Scalar { text, quoted: false } if !node.is_null() => {
-            let octal = text.strip_prefix('0').filter(|_| matches!(key, "mode" | "defaultMode"));
+            let octal = if matches!(key, "mode" | "defaultMode") { text.strip_prefix('0') } else { None };
             let mode = octal.and_then(|digits| u32::from_str_radix(digits.trim_start_matches('o'), 8).ok());
             let number = text.parse::<i64>().ok().filter(|number| number.to_string() == *text);
             let typed =

@@ -67,8 +67,7 @@ impl Networks {
         for (target, spec) in declared {
             // The node's own networks have no aliases.
             let is_local = matches!(target.as_str(), "host" | "none" | "bridge");
-            let all = names.short.iter().chain(&names.full).filter(|_| !is_local).cloned();
-            let aliases = all.collect();
+            let aliases = if is_local { Vec::new() } else { names.short.iter().chain(&names.full).cloned().collect() };
             match spec {
                 Some(spec) => drop(self.used.insert(target.clone(), spec)),
                 None if !external.iter().any(|(known, _)| *known == target) => {

@@ -12,10 +12,13 @@ use crate::stack::StackService;
 pub fn settle(services: &mut [StackService], known: &ClusterContext) {
     let (gateway_ports, has_gateway) = &known.gateway;
     let has_gateway = *has_gateway || services.iter().any(|service| service.spec.has_routes());
-    let of_gateway = gateway_ports.iter().filter(|_| has_gateway).map(|port| (Protocol::Tcp, *port));
+
     let all = services.iter().flat_map(|service| &service.spec.endpoint).flat_map(|endpoint| &endpoint.ports);
     let of_hosts = all.filter(|port| port.mode == PublishMode::Host).filter_map(|p| Some((p.protocol, p.published?)));
-    let mut taken: BTreeSet<(Protocol, u16)> = of_gateway.chain(of_hosts).collect();
+    let mut taken: BTreeSet<(Protocol, u16)> = of_hosts.collect();
+    if has_gateway {
+        taken.extend(gateway_ports.iter().map(|port| (Protocol::Tcp, *port)));
+    }
     for spec in services.iter_mut().map(|service| &mut service.spec) {
         let Some(endpoint) = &mut spec.endpoint else { continue };
         endpoint.ports.retain(|port| {

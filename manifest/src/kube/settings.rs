@@ -30,7 +30,9 @@ pub fn check(object: &Node, kind: &str, problems: &mut Problems) {
         (&["spec", "jobTemplate"], OtherAnnotation),
         (&["spec", "jobTemplate", "spec", "template"], PodTemplate),
     ] {
-        below(path).into_iter().for_each(|node| metadata(node, [&[KubernetesLabel], &[annotations]], false, problems));
+        if let Some(node) = below(path) {
+            metadata(node, [&[KubernetesLabel], &[annotations]], false, problems);
+        }
     }
     if let Some(Value::Sequence(claims)) = below(&["spec", "volumeClaimTemplates"]).map(|node| &node.value) {
         claims.iter().for_each(|claim| metadata(claim, [&[KubernetesLabel], &[Claim]], false, problems));

@@ -19,7 +19,7 @@ struct Cluster {
 impl Cluster {
     fn try_apply(&mut self, file: &str, text: &str, prune: Prune) -> Result<Plan, String> {
         self.disk.0.insert(std::path::Path::new("/project").join(file), text.as_bytes().to_vec());
-        let earlier = self.observed.last.as_ref().filter(|_| prune != Prune::Labelled);
+        let earlier = if prune == Prune::Labelled { None } else { self.observed.last.as_ref() };
         let earlier = earlier.map(|last| last.objects.clone()).unwrap_or_default();
         let stack = fake::read_after(&earlier, &[(file, text)], &fake::options(), &self.disk);
         let stack = stack.map_err(|problems| problems.to_string())?;

@@ -18,7 +18,9 @@ pub fn check(input: &[u8]) {
     // These become values of headers.
     for route in route::read(&labels).unwrap_or_default() {
         assert!([route.host, route.path, route.redirect_to].concat().bytes().all(|byte| byte.is_ascii_graphic()));
-        route.filters.iter().for_each(|filters| check_filters(filters, &text));
+        if let Some(filters) = &route.filters {
+            check_filters(filters, &text);
+        }
     }
     drop((DnsProvider::parse(&text), TsigKey::parse(&text)));
     // A task that normalises the path again finds the one that was matched.

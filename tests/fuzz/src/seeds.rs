@@ -16,11 +16,8 @@ fn files(folder: impl AsRef<Path>, suffix: &str) -> Seeds {
     paths.sort_unstable();
     let read = |path: &Path| match path.is_dir() {
         true => files(path, suffix),
-        false => std::fs::read(path)
-            .ok()
-            .filter(|_| path.to_string_lossy().ends_with(suffix))
-            .into_iter()
-            .collect::<Vec<_>>(),
+        false if path.to_string_lossy().ends_with(suffix) => std::fs::read(path).into_iter().collect(),
+        false => Vec::new(),
     };
     paths.iter().flat_map(|path| read(path)).collect()
 }

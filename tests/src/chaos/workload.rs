@@ -272,7 +272,8 @@ impl Client {
             }
             Outcome::Answered(answer) => {
                 let id = answer.json().ok().and_then(|body| body["ID"].as_str().map(str::to_owned));
-                match id.filter(|_| answer.status < 300) {
+                let created = if answer.status < 300 { id } else { None };
+                match created {
                     Some(id) => {
                         self.record_step(index, manager, Step::Create { value, id: Some(id) }, start, Some(end))
                     }

@@ -246,12 +246,17 @@ fn normalised(spec: &Value) -> Value {
             let value = |key: &str, value: &Value| {
                 let mut value = normalised(value);
                 // skep creates missing directories, as Compose does.
-                if key == "BindOptions" && value["CreateMountpoint"] == true {
-                    value.as_object_mut().into_iter().for_each(|options| drop(options.remove("CreateMountpoint")));
+                if key == "BindOptions"
+                    && value["CreateMountpoint"] == true
+                    && let Some(options) = value.as_object_mut()
+                {
+                    options.remove("CreateMountpoint");
                 }
                 // The order of aliases is irrelevant.
-                if key == "Aliases" {
-                    value.as_array_mut().into_iter().for_each(|names| names.sort_by_key(Value::to_string));
+                if key == "Aliases"
+                    && let Some(names) = value.as_array_mut()
+                {
+                    names.sort_by_key(Value::to_string);
                 }
                 value
             };

@@ -167,7 +167,8 @@ fn names_like_ids(lab: &Lab) {
     let overlay = "overlay --attachable";
     for (other, driver) in [("side", "bridge"), ("side", overlay), ("over", "bridge"), ("over", overlay)] {
         let id = docker(format!("network inspect -f {{{{.Id}}}} {other}"));
-        let (id, short) = (id.trim(), &id[..8]);
+        let short = &id[..8];
+        let id = id.trim();
         docker(format!("create --name earlier --network {short} {BUSYBOX} sleep 1000"));
         let created = docker(format!("network create -d {driver} {short}"));
         lab.docker("m1", "start earlier").unwrap();

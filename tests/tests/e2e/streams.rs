@@ -210,7 +210,8 @@ impl Paused {
 
 impl Drop for Paused {
     fn drop(&mut self) {
-        let _ = (self.child.kill(), self.child.wait());
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 

@@ -170,13 +170,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     ] {
         shows(&ci, words, "limited to stacks");
     }
-    let task = lab.docker("m1", "service ps -q blog_web").unwrap();
-    for words in
-        ["service inspect blog_web".into(), "service logs blog_web".into(), format!("service logs {}", task.trim())]
-    {
-        let said = skep(&ci, &words).to_lowercase();
-        assert!(said.contains("not found") || said.contains("no such"), "{words}: {said}");
-    }
+    another_stack_is_not_found(&lab, |words| skep(&ci, words));
     history_is_limited(|words| skep(&ci, words), |words| skep(&viewer, words));
     let metrics = ["-k", "-H", &format!("Authorization: Bearer {ci}"), "https://127.0.0.1:7443/metrics"];
     assert!(!lab.curl("m1", &metrics).unwrap_or_default().contains("skep_"));
@@ -187,6 +181,16 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     lab.skep("m1", "token rm ci").unwrap();
     shows(&ci, "service ls", "valid token");
     a_removed_token_ends_its_exec(&lab, |words| client(&lab, folder.path(), "SKEP", words, &admin));
+}
+
+fn another_stack_is_not_found(lab: &Lab, limited: impl Fn(&str) -> String) {
+    let task = lab.docker("m1", "service ps -q blog_web").unwrap();
+    for words in
+        ["service inspect blog_web".into(), "service logs blog_web".into(), format!("service logs {}", task.trim())]
+    {
+        let said = limited(&words).to_lowercase();
+        assert!(said.contains("not found") || said.contains("no such"), "{words}: {said}");
+    }
 }
 
 fn a_proxy_sees_no_label_of_the_image(lab: &Lab) {

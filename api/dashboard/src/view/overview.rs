@@ -138,7 +138,7 @@ pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Html {
                     @for advice in &one.advice {
                         li {
                             span { (advice.text) }
-                            @if let Some(action) = advice.action.as_ref().filter(|_| cx.may(Role::Operator)) { (button("Run", action)) }
+                            @if let Some(action) = &advice.action { @if cx.may(Role::Operator) { (button("Run", action)) } }
                             @if logs.as_ref() == Some(advice) { a.button href={ (link(one)) "#logs" } { "Open" } }
                             @if !advice.command.is_empty() { (command(&advice.command)) }
                         }

@@ -69,7 +69,7 @@ fn state(service: &ServiceOverview) -> String {
 /// A row for each place: the present task, and those before it.
 fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let all = &**service.tasks;
-    let place = |task: &Task| (task.slot, task.node.filter(|_| task.slot == 0));
+    let place = |task: &Task| (task.slot, if task.slot == 0 { task.node } else { None });
     let places = all.chunk_by(|a, b| place(a) == place(b)).scan(0, |at, tasks| {
         let from = *at;
         *at += tasks.len();

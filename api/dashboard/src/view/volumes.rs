@@ -83,7 +83,8 @@ fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) 
     html! {
         tr {
             th scope="row" {
-                code { (name.get(..12).filter(|_| skep_operations::volumes::is_anonymous(name)).unwrap_or(name)) }
+                @let is_anonymous = skep_operations::volumes::is_anonymous(name);
+                code { @if is_anonymous { (name.get(..12).unwrap_or(name)) } @else { (name) } }
                 small { @if users.is_empty() { "unused" } @else { (users.join(", ")) } }
                 @if is_split { small.error { "split: its services use different copies" } }
                 @if let Some(volume) = stored.filter(|volume| volume.driver != "local") { small { (volume.driver) } }

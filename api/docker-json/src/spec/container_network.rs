@@ -153,7 +153,7 @@ fn read_mac(text: &str) -> Result<Option<[u8; 6]>, RequestError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let part = |part: &str| u8::from_str_radix(part, 16).ok().filter(|_| part.len() == 2);
+    let part = |part: &str| if part.len() == 2 { u8::from_str_radix(part, 16).ok() } else { None };
     let parts: Option<Vec<u8>> = text.split([':', '-']).map(part).collect();
     let mac = parts.and_then(|parts| <[u8; 6]>::try_from(parts).ok());
     // The lowest bit of the first byte marks groups, and no interface can have such an address.

@@ -359,7 +359,7 @@ fn rebuilt_host_config(config: &ContainerConfig) -> HostConfig {
         mounts: structured,
         masked_paths: open(),
         readonly_paths: open(),
-        init: spec.init.filter(|_| !isolation.init_by_default),
+        init: if isolation.init_by_default { None } else { spec.init },
         ..Default::default()
     }
 }

@@ -158,14 +158,13 @@ pub(super) fn ports(container: &Container) -> Vec<json::Port> {
             kind: service::protocol_word(port.protocol).to_owned(),
         })
         .collect();
+    // Docker lists what can be reached.
+    if !is_up(container.state.status) {
+        return bound;
+    }
     let published: HashSet<_> = container.shown_ports().map(|port| (port.protocol, port.container_port)).collect();
-    let declared = container
-        .exposed
-        .iter()
-        // Docker lists what can be reached.
-        .filter(|_| is_up(container.state.status))
-        .filter(|port| !published.contains(port))
-        .map(|(protocol, port)| json::Port {
+    let declared =
+        container.exposed.iter().filter(|port| !published.contains(port)).map(|(protocol, port)| json::Port {
             ip: String::new(),
             private_port: *port,
             public_port: 0,

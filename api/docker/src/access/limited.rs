@@ -112,7 +112,10 @@ pub async fn answer(
     *request.uri_mut() = format!("{version}{path}?{query}").parse().map_err(|_| forbidden("this address"))?;
     request.extensions_mut().insert(limit.clone());
     let response = api.oneshot(request).await.into_response();
-    let Some(key) = listed.filter(|_| response.status().is_success()) else { return Ok(response) };
+    if !response.status().is_success() {
+        return Ok(response);
+    }
+    let Some(key) = listed else { return Ok(response) };
     let services = control.state().services().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
     let networks = control.state().networks().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
     let own = services.map(|service| service.id.to_string()).chain(networks.map(|network| network.id.to_string()));

@@ -104,7 +104,10 @@ pub(crate) async fn create(
 /// The error for a name that no image can have. An id is no reference, but may name an image.
 fn malformed_reference(image: &str) -> Option<ApiError> {
     let is_id = image.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let error = image.parse::<Reference>().err().filter(|_| !is_id)?;
+    if is_id {
+        return None;
+    }
+    let error = image.parse::<Reference>().err()?;
     Some(ApiError::bad_request(error.to_string()))
 }
 

@@ -71,9 +71,11 @@ async fn measure(
         shown_images.push(shown);
     }
     let mut shown_containers = Vec::with_capacity(containers.len());
-    for container in containers.iter().filter(|_| is_wanted("container")) {
-        let size = size_of(engine, container).await;
-        shown_containers.push(container_view::summary(container, now, size));
+    if is_wanted("container") {
+        for container in &containers {
+            let size = size_of(engine, container).await;
+            shown_containers.push(container_view::summary(container, now, size));
+        }
     }
     let mut shown_volumes = Vec::with_capacity(volumes.len());
     for volume in &volumes {

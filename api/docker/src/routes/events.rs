@@ -185,7 +185,7 @@ fn nanos(event: &Event) -> u64 {
 
 fn show(event: &Event) -> EventMessage {
     let is_old = matches!(event.kind, EventKind::Container | EventKind::Image);
-    let from = event.attributes.get("image").filter(|_| event.kind == EventKind::Container);
+    let from = if event.kind == EventKind::Container { event.attributes.get("image") } else { None };
     EventMessage {
         status: is_old.then(|| event.action.clone()),
         id: is_old.then(|| event.id.clone()),

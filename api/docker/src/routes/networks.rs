@@ -181,7 +181,9 @@ async fn inspect(
     }
     let mut shown = shown.ok_or_else(|| ApiError::not_found(format!("network {id} not found")))?;
     shown.status = (version >= ApiVersion(1, 52)).then(|| network::show_status(&shown));
-    shown.labels.iter_mut().for_each(|labels| crate::one_host::label_network(&app, &shown.name, labels, &headers));
+    if let Some(labels) = &mut shown.labels {
+        crate::one_host::label_network(&app, &shown.name, labels, &headers);
+    }
     if !query.verbose.0 {
         shown.services.clear();
     }

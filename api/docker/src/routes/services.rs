@@ -157,7 +157,9 @@ async fn update(
         warnings.extend(app.backend.keep_pins_without_registry(&mut spec, &id).await);
     }
     warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
-    warnings.extend(about_settings(&spec).filter(|_| !rollback));
+    if !rollback {
+        warnings.extend(about_settings(&spec));
+    }
     if !rollback && autoscale::has_any(&spec.annotations.labels) {
         let present = control.service(&id).await?.service;
         let is_scaling = present.spec.mode != spec.mode && present.meta.version == at && present.spec.task == spec.task;
@@ -252,7 +254,8 @@ fn set_registry_auth(containers: &mut [ContainerSpec], headers: &HeaderMap) {
         let is_of_first = Some(split_registry(&container.image).0) == first.as_deref();
         container.registry_auth = match &by_image {
             Some(by_image) => by_image.for_image(&container.image),
-            None => given.clone().filter(|_| is_of_first),
+            None if is_of_first => given.clone(),
+            None => None,
         };
     }
 }

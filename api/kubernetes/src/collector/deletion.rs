@@ -49,7 +49,8 @@ impl Deletion {
         if before.is_terminating() && finalizers == before.finalizers {
             return None;
         }
-        let grace = || meta::stored(document)["spec"]["terminationGracePeriodSeconds"].as_u64().filter(|_| !is_forced);
+        let grace =
+            || if is_forced { None } else { meta::stored(document)["spec"]["terminationGracePeriodSeconds"].as_u64() };
         changed(document, |metadata| {
             metadata["finalizers"] = json!(finalizers);
             if !before.is_terminating() {

@@ -154,7 +154,9 @@ impl CustomKind {
     pub fn validate(&self, object: &Value, old: Option<&Value>, causes: &mut Causes) -> Vec<String> {
         let schema = &self.version().schema;
         validate::value(schema, object, old, &Path::Root, causes);
-        self.version().scale.iter().for_each(|scale| scale.validate(object, causes));
+        if let Some(scale) = &self.version().scale {
+            scale.validate(object, causes);
+        }
         // Rules may assume that the object has the right types.
         if causes.0.is_empty() { rules::check(schema, object, old, causes) } else { Vec::new() }
     }
@@ -164,7 +166,10 @@ impl CustomKind {
 pub fn exercise(written: &Value, mut object: Value) {
     let mut causes = Causes::default();
     structural::check(written, "", &mut causes);
-    let Some(schema) = schema::Schema::of_resource(written).ok().filter(|_| causes.0.is_empty()) else { return };
+    if !causes.0.is_empty() {
+        return;
+    }
+    let Ok(schema) = schema::Schema::of_resource(written) else { return };
     schema.prune(&mut object, &Path::Root, Empty::Removed, &mut Findings::default());
     schema.add_defaults(&mut object);
     validate::value(&schema, &object, None, &Path::Root, &mut causes);

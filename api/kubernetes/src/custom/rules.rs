@@ -205,12 +205,12 @@ impl Run<'_> {
         }
         let mut scope = self.context.new_inner_scope();
         scope.add_variable_from_value("self", values::of(Some(schema), value));
-        match old.filter(|_| is_transition).map(|old| values::of(Some(schema), old)) {
-            old if rule.optional_old_self => {
-                let optional = old.map_or_else(OptionalValue::none, OptionalValue::of);
-                scope.add_variable_from_value("oldSelf", cel::Value::Opaque(Arc::new(optional)));
-            }
-            old => old.into_iter().for_each(|old| scope.add_variable_from_value("oldSelf", old)),
+        let old_self = if is_transition { old.map(|old| values::of(Some(schema), old)) } else { None };
+        if rule.optional_old_self {
+            let optional = old_self.map_or_else(OptionalValue::none, OptionalValue::of);
+            scope.add_variable_from_value("oldSelf", cel::Value::Opaque(Arc::new(optional)));
+        } else if let Some(old_self) = old_self {
+            scope.add_variable_from_value("oldSelf", old_self);
         }
         let why = match program.execute(&scope) {
             Ok(cel::Value::Bool(true)) => return Some(()),

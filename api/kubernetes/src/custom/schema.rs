@@ -142,7 +142,9 @@ impl Schema {
             let mut limits = Box::new(Limits::deserialize(written)?);
             let list =
                 |key: &str| written[key].as_array().into_iter().flatten().map(Self::read).collect::<Result<_, _>>();
-            (limits.all_of, limits.any_of, limits.one_of) = (list("allOf")?, list("anyOf")?, list("oneOf")?);
+            limits.all_of = list("allOf")?;
+            limits.any_of = list("anyOf")?;
+            limits.one_of = list("oneOf")?;
             limits.not = written.get("not").map(Self::read).transpose()?;
             schema.limits = Some(limits);
         }
@@ -187,7 +189,9 @@ impl Schema {
             // As in Go, 1.0 is a whole number.
             (value @ Value::Number(_), _) if value.is_f64() => {
                 let whole = value.as_f64().and_then(|number| number.to_string().parse::<i64>().ok());
-                whole.into_iter().for_each(|number| *value = number.into());
+                if let Some(number) = whole {
+                    *value = number.into();
+                }
             }
             _ => {}
         }
@@ -211,7 +215,9 @@ impl Schema {
                 }
             }
             Value::Array(items) => {
-                self.items.iter().for_each(|schema| items.iter_mut().for_each(|item| schema.add_defaults(item)));
+                if let Some(schema) = &self.items {
+                    items.iter_mut().for_each(|item| schema.add_defaults(item));
+                }
             }
             _ => {}
         }
@@ -230,7 +236,7 @@ impl Schema {
 
     /// Each item with the one that it had been. Only those of a list with keys can be matched.
     pub fn correlated<'a>(&self, items: &'a [Value], old: Option<&'a Value>) -> Vec<(&'a Value, Option<&'a Value>)> {
-        let old = old.and_then(Value::as_array).filter(|_| self.list_type == Some(ListType::Map));
+        let old = if self.list_type == Some(ListType::Map) { old.and_then(Value::as_array) } else { None };
         let known: BTreeMap<_, _> = old.into_iter().flatten().map(|item| (self.identity(item), item)).collect();
         items.iter().map(|item| (item, old.and_then(|_| known.get(&self.identity(item)).copied()))).collect()
     }

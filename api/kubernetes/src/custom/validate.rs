@@ -20,7 +20,9 @@ pub fn value(schema: &Schema, value: &Value, old: Option<&Value>, path: &Path<'_
         let found = json!(type_name(value));
         return causes.invalid(path, &found, format_args!("{path} in body must be of type {expected}: {found}"));
     }
-    schema.limits.iter().for_each(|limits| limited(limits, value, path, causes));
+    if let Some(limits) = &schema.limits {
+        limited(limits, value, path, causes);
+    }
     match value {
         Value::Object(map) => object(schema, map, old, path, causes),
         Value::Array(items) => list(schema, items, old, path, causes),
@@ -62,7 +64,7 @@ fn expected_type(schema: &Schema, value: &Value) -> Option<&'static str> {
 
 fn object(schema: &Schema, map: &Map<String, Value>, old: Option<&Value>, path: &Path<'_>, causes: &mut Causes) {
     let is_embedded = schema.is_resource && !matches!(path, Path::Root);
-    let identity = ["apiVersion", "kind"].into_iter().filter(|_| is_embedded);
+    let identity = if is_embedded { vec!["apiVersion", "kind"] } else { Vec::new() };
     for name in schema.required.iter().map(String::as_str).chain(identity).filter(|name| !map.contains_key(*name)) {
         causes.required(Path::Field(path, name));
     }
@@ -82,7 +84,9 @@ fn list(schema: &Schema, items: &[Value], old: Option<&Value>, path: &Path<'_>, 
         if let Some(identity) = schema.identity(item).and_then(|identity| seen.replace(identity)) {
             causes.add(path, format_args!("Duplicate value: {identity:.300}"));
         }
-        schema.items.iter().for_each(|inner| value(inner, item, old, &path, causes));
+        if let Some(inner) = &schema.items {
+            value(inner, item, old, &path, causes);
+        }
     }
 }
 

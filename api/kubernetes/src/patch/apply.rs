@@ -70,7 +70,8 @@ pub fn apply(
     if owners.is_empty()
         && let Some(live) = live
     {
-        let last = live.pointer(LAST_APPLIED).and_then(Value::as_str).filter(|_| manager.subresource.is_empty());
+        let is_whole = manager.subresource.is_empty();
+        let last = if is_whole { live.pointer(LAST_APPLIED).and_then(Value::as_str) } else { None };
         let last = last.and_then(|text| crate::request::parse(text.as_bytes(), "").ok()).filter(Value::is_object);
         let applied = last.map(|last| owned(layout, &last, budget)).transpose()?.unwrap_or_default();
         // A status is mostly computed, or consists of defaults.

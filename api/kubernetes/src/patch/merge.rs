@@ -103,7 +103,7 @@ impl Merge {
         wanted: Option<&[Value]>,
     ) -> Result<(), Refusal> {
         let replaces = |item: &Value| self.directive(item, "$patch") == "replace";
-        let keys = layout.keys(self.rules).filter(|_| !items.iter().any(replaces));
+        let keys = if items.iter().any(replaces) { None } else { layout.keys(self.rules) };
         let (Some(keys), Value::Array(list)) = (keys, &mut *old) else {
             *old = items.iter().filter(|item| self.directive(item, "$patch").is_null()).cloned().collect();
             return Ok(());

@@ -32,7 +32,10 @@ fn end(inputs: &Inputs<'_>, document: &Document, manifest: &Manifest, now: Times
         let runs = host.is_some_and(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
         return Some(if runs { now.after(INTERVAL) } else { now });
     }
-    let seconds = manifest.controls.ttl_seconds_after_finished.filter(|_| manifest.is("Job"))?;
+    let seconds = manifest.controls.ttl_seconds_after_finished?;
+    if !manifest.is("Job") {
+        return None;
+    }
     let job = inputs.world.workload(known("Job"), inputs.namespace, document.name())?;
     let ended = job["status"]["conditions"][0]["lastTransitionTime"].as_str();
     let ended = ended.and_then(|time| u64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok());

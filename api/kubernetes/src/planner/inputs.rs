@@ -76,7 +76,8 @@ impl<'a> Inputs<'a> {
         }
         let record = world.document(known("Namespace"), "", namespace);
         let has_claims = manifests.iter().any(|(_, o)| o.is("PersistentVolumeClaim") || o.is("StatefulSet"));
-        let shared = SHARED.iter().filter(|_| has_claims).flat_map(|kind| world.documents(known(kind), None));
+        let shared_kinds = if has_claims { &SHARED[..] } else { &[] };
+        let shared = shared_kinds.iter().flat_map(|kind| world.documents(known(kind), None));
         let pods = world.0.documents(&Kind::Pod.path(namespace, ""));
         let mut further = shared.chain(pods).chain(record.clone()).chain(
             [Namespace::path(namespace), AppliedPods::path(namespace)]

@@ -217,8 +217,8 @@ fn digest_without_status(document: &Document) -> u64 {
 /// The objects that the planner created for services, with their namespaces: the last service to use one may be gone.
 fn owned_objects(world: &World) -> Vec<(String, u128)> {
     let of = |annotations: &Annotations, label: &str, id: u128| {
-        let stack = annotations.labels.get(STACK_LABEL).filter(|_| annotations.labels.contains_key(label))?;
-        Some((stack.clone(), id))
+        let stack = annotations.labels.get(STACK_LABEL)?;
+        annotations.labels.contains_key(label).then(|| (stack.clone(), id))
     };
     let state = &world.0;
     let networks = state.networks().into_iter().filter_map(|n| of(&n.spec.annotations, NETWORK_LABEL, n.id.0));

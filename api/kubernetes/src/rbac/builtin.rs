@@ -24,9 +24,8 @@ pub fn role(name: &str) -> Option<Value> {
     let levels = ["view", "edit", "admin"];
     let included = levels.iter().position(|level| *level == name).map_or(&[][..], |last| &levels[..=last]);
     let selector = |level| json!({"matchLabels": {format!("{GROUP}/aggregate-to-{level}"): "true"}});
-    Some(
-        json!({"rules": rules, "aggregationRule": {"clusterRoleSelectors": Vec::from_iter(included.iter().map(selector))}}),
-    )
+    let selectors: Vec<_> = included.iter().map(selector).collect();
+    Some(json!({"rules": rules, "aggregationRule": {"clusterRoleSelectors": selectors}}))
 }
 
 fn in_namespace(role: &str, kind: &Kind) -> Option<Value> {
@@ -35,11 +34,12 @@ fn in_namespace(role: &str, kind: &Kind) -> Option<Value> {
     let changes = role != "view"
         && matches!(kind.class, Class::Workload | Class::Stored)
         && !matches!(kind.kind, "Endpoints" | "EndpointSlice");
-    let verbs =
-        READ.iter().chain(["create", "update", "patch", "delete", "deletecollection"].iter().filter(|_| changes));
+    let mut verbs = READ.to_vec();
+    if changes {
+        verbs.extend(["create", "update", "patch", "delete", "deletecollection"]);
+    }
     let subs = kind.sub.iter().filter(|sub| changes || ["status", "scale", "log"].contains(sub));
-    let resources = subs.map(|sub| format!("{}/{sub}", kind.plural())).chain([kind.plural().to_owned()]);
-    (!is_hidden).then(
-        || json!({"verbs": Vec::from_iter(verbs), "apiGroups": [kind.group()], "resources": Vec::from_iter(resources)}),
-    )
+    let resources: Vec<_> =
+        subs.map(|sub| format!("{}/{sub}", kind.plural())).chain([kind.plural().to_owned()]).collect();
+    (!is_hidden).then(|| json!({"verbs": verbs, "apiGroups": [kind.group()], "resources": resources}))
 }

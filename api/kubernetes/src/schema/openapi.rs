@@ -108,7 +108,10 @@ fn complete_resource(kind: &Kind, schema: &mut Value) {
 /// Adds a message and those that it refers to.
 fn add(name: &str, schemas: &mut Map<String, Value>) {
     let public = public_name(name);
-    let Some(message) = message(name).filter(|_| !schemas.contains_key(&public)) else { return };
+    if schemas.contains_key(&public) {
+        return;
+    }
+    let Some(message) = message(name) else { return };
     // Insert a placeholder first, since nested messages may refer back to this one.
     schemas.insert(public.clone(), Value::Null);
     let mut properties = Map::new();

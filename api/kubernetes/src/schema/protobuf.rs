@@ -150,7 +150,10 @@ fn value(shape: &Shape, wire: &Wire<'_>, depth: usize, left: &mut usize) -> Opti
 }
 
 fn read(name: &str, bytes: &[u8], depth: usize, left: &mut usize) -> Option<Value> {
-    let known = message(name).filter(|_| depth < MAX_DEPTH)?;
+    if depth >= MAX_DEPTH {
+        return None;
+    }
+    let known = message(name)?;
     let mut object = Map::new();
     for (number, wire) in fields(bytes)? {
         let Some((name, shape)) = known.numbers.get(&number) else { continue };

@@ -164,7 +164,11 @@ impl Rule {
                     causes.add(path, format_args!("Too long: may not be more than {MAX_ANNOTATIONS} bytes; for a large object use kubectl apply --server-side"));
                 }
             }
-            _ => self.problem(value).into_iter().for_each(|why| causes.invalid(path, value, why)),
+            _ => {
+                if let Some(why) = self.problem(value) {
+                    causes.invalid(path, value, why);
+                }
+            }
         }
     }
 

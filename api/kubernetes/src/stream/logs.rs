@@ -37,7 +37,8 @@ impl Span {
                 status.last_run.map(|run| run.started_at)
             }
         };
-        Self { since: started_at.filter(|_| status.restarts > 0), until: None }
+        let since = if status.restarts > 0 { started_at } else { None };
+        Self { since, until: None }
     }
 
     /// The run that `lastState` shows; `None` if it was not in this task. A daemon that has restarted no longer knows

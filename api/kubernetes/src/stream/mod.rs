@@ -79,7 +79,7 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(
     let is_previous = query.is_true("previous");
     let is_waiting = target.sub == "log" && task.status.state < TaskState::Starting;
     let status = |task: &Task| task.status.pod.as_ref()?.containers.get(found.1).cloned();
-    let in_task = status(&task).filter(|_| is_previous).and_then(|own| Span::previous(&own));
+    let in_task = if is_previous { status(&task).and_then(|own| Span::previous(&own)) } else { None };
     if (is_previous && in_task.is_none()) || is_waiting {
         // Between two restarts users want to know why the containers failed.
         let text = match is_previous {

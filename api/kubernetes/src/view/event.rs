@@ -32,7 +32,10 @@ const RENAMED: [(&str, &str); 7] = [
 
 /// Gives an Event the form of this kind's group. Any other object stays as it is.
 pub fn convert(kind: &crate::kinds::Kind, object: &mut Value) {
-    let Some(fields) = object.as_object_mut().filter(|_| kind.kind == "Event") else { return };
+    if kind.kind != "Event" {
+        return;
+    }
+    let Some(fields) = object.as_object_mut() else { return };
     for (core, other) in RENAMED {
         let (from, to) = if kind.group().is_empty() { (other, core) } else { (core, other) };
         let value = fields.remove(from);
@@ -100,8 +103,8 @@ impl World {
             TaskState::Orphaned => Some(event("NodeLost", "The node is lost".to_owned(), status.at)),
             _ => None,
         });
-        let runs = status.pod.iter().filter(|_| !status.state.is_terminal()).flat_map(PodStatus::last_runs);
-        let last = runs.max_by_key(|(_, end)| end.finished_at);
+        let runs = status.pod.iter().flat_map(PodStatus::last_runs);
+        let last = if status.state.is_terminal() { None } else { runs.max_by_key(|(_, end)| end.finished_at) };
         if let Some((container, end)) = last.and_then(|(index, end)| Some((task.spec.containers.get(index)?, end))) {
             let text =
                 format!("Back-off restarting failed container {} in pod {}", container.name, origin.pod_name(task));

@@ -73,7 +73,8 @@ impl World {
         let up =
             nodes.iter().filter(|node| node.state == NodeState::Ready && node.description.gateway_error.is_empty());
         let addresses: std::collections::BTreeSet<_> = up.filter_map(|node| node.address).collect();
-        json!({"loadBalancer": {"ingress": Vec::from_iter(addresses.iter().take(MAX_ADDRESSES).map(|ip| json!({"ip": ip})))}})
+        let ingress: Vec<_> = addresses.iter().take(MAX_ADDRESSES).map(|ip| json!({"ip": ip})).collect();
+        json!({"loadBalancer": {"ingress": ingress}})
     }
 
     fn autoscaler_status(&self, document: &Document, object: &Value) -> Option<Value> {

@@ -20,7 +20,10 @@ pub fn host_name(pod: &str) -> Option<&str> {
 
 /// `None` for any other object.
 pub fn of(object: &Value) -> Option<EphemeralContainer> {
-    EphemeralContainer::parse(object["metadata"]["annotations"][LABEL].as_str().filter(|_| object["kind"] == "Pod")?)
+    if object["kind"] != "Pod" {
+        return None;
+    }
+    EphemeralContainer::parse(object["metadata"]["annotations"][LABEL].as_str()?)
 }
 
 impl World {
@@ -36,7 +39,9 @@ impl World {
             }
             let mut container = object["spec"]["containers"][0].clone();
             let target = object["metadata"]["annotations"].get(TARGET).filter(|name| *name != "");
-            target.into_iter().for_each(|name| container["targetContainerName"] = name.clone());
+            if let Some(name) = target {
+                container["targetContainerName"] = name.clone();
+            }
             let own = self.pod_task(namespace, document.name()).map(|pod| pod.task);
             let status = own.as_ref().map(|task| pod_status::of(task, &pod_status::Context::default()));
             let waiting = json!({"name": container["name"], "image": container["image"], "imageID": "", "ready": false,

@@ -36,7 +36,9 @@ pub fn hide(kind: &Kind, object: &mut Value) {
     // Its message is the error of a pod, which may quote a program's output.
     if kind.kind == "Event" && object["reason"] == "Failed" {
         for key in ["message", "note"] {
-            object.get_mut(key).into_iter().for_each(|text| *text = json!(HIDDEN));
+            if let Some(text) = object.get_mut(key) {
+                *text = json!(HIDDEN);
+            }
         }
     }
     if let Some(data) = object.get_mut("data")

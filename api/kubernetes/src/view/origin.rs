@@ -76,7 +76,7 @@ impl Origin {
     /// The id of a task's pod. A bare pod is the same one with each of its tasks: a client that waits for it to start
     /// would otherwise see it deleted.
     pub fn pod_id(&self, task: &Task) -> u128 {
-        let document = self.document.filter(|_| self.kind == "Pod");
+        let document = if self.kind == "Pod" { self.document } else { None };
         document.map_or(task.pod_id().0, |document| document.0)
     }
 
@@ -110,8 +110,9 @@ pub fn service_names(kind: &str, namespace: &str, name: &str) -> [String; 2] {
 fn shortened(namespace: &str, whole: String) -> String {
     const MAX: usize = 63;
     const KEPT: usize = MAX - 8;
-    match whole.get(..KEPT).filter(|_| whole.len() > MAX && namespace.len() < KEPT) {
-        Some(kept) => format!("{kept}{}", hex::encode(&Sha256::digest(&whole)[..4])),
-        None => whole,
+    let is_shortened = whole.len() > MAX && namespace.len() < KEPT;
+    match whole.get(..KEPT) {
+        Some(kept) if is_shortened => format!("{kept}{}", hex::encode(&Sha256::digest(&whole)[..4])),
+        _ => whole,
     }
 }

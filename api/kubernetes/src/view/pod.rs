@@ -185,7 +185,10 @@ impl World {
 
     /// The document of a bare pod.
     fn document_of_pod(&self, origin: &Origin) -> Option<Arc<Document>> {
-        self.0.document_with(origin.document.filter(|_| origin.kind == "Pod")?)
+        if origin.kind != "Pod" {
+            return None;
+        }
+        self.0.document_with(origin.document?)
     }
 
     /// A bare pod ends with its document, even if its containers are still being stopped.

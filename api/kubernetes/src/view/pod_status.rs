@@ -18,7 +18,8 @@ pub fn created_at(task: &Task) -> Timestamp {
 
 /// The node that a pod is bound to. The task of a DaemonSet names its node before the scheduler has accepted it.
 pub fn bound_node(task: &Task) -> Option<NodeId> {
-    task.node.filter(|_| task.status.state > TaskState::Pending || task.status.reason.is_none())
+    let is_bound = task.status.state > TaskState::Pending || task.status.reason.is_none();
+    if is_bound { task.node } else { None }
 }
 
 /// What the status of a pod shows besides its task.
@@ -37,7 +38,7 @@ pub fn of(task: &Task, context: &Context) -> Value {
     let restarts = task.restart.map_or(0, |restart| restart.count);
     let created = time(created_at(task));
     let is_ended = state.is_terminal();
-    let step = task.status.pod.as_ref().filter(|_| !is_ended).map(|pod| pod.phase);
+    let step = if is_ended { None } else { task.status.pod.as_ref().map(|pod| pod.phase) };
     let is_ready = task.is_ready();
     let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != TaskPhase::Initializing);
     // A pod whose init container fails again and again has never run.
@@ -183,7 +184,9 @@ impl Containers<'_> {
         };
         if let Some(own) = reported.filter(|own| !own.message.is_empty()) {
             let end = state.get_mut("terminated").or_else(|| last_state.get_mut("terminated"));
-            end.into_iter().for_each(|end| end["message"] = json!(own.message));
+            if let Some(end) = end {
+                end["message"] = json!(own.message);
+            }
         }
         let earlier = if self.last_run.is_some() && before.is_none() { 0 } else { self.restarts };
         json!({"name": name, "image": image, "imageID": image_id, "containerID": format!("skep://{id}"),

@@ -38,7 +38,10 @@ pub fn asked_by(service: &Value) -> Vec<NodePort> {
 
 pub fn of_service(service: &Value) -> Vec<NodePort> {
     let has_any = matches!(service["spec"]["type"].as_str(), Some("NodePort" | "LoadBalancer"));
-    service["spec"]["ports"].as_array().into_iter().flatten().filter(|_| has_any).filter_map(of_port).collect()
+    if !has_any {
+        return Vec::new();
+    }
+    service["spec"]["ports"].as_array().into_iter().flatten().filter_map(of_port).collect()
 }
 
 fn protocol(port: &Value) -> Protocol {

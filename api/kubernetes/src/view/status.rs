@@ -310,7 +310,7 @@ pub fn job(service: &Service, counts: Counts) -> Status {
     let changed_at = ended_at.unwrap_or(began_at);
     let attempts = service.spec.task.restart.as_ref().and_then(|restart| restart.max_attempts).unwrap_or(0);
     let is_complete = desired > 0 && succeeded >= desired;
-    let deadline = Order::of(&service.spec).deadline.filter(|_| service.runs.is_none());
+    let deadline = if service.runs.is_none() { Order::of(&service.spec).deadline } else { None };
     let is_late = deadline.is_some_and(|time| ended_at.is_some_and(|at| at >= service.meta.created_at.after(time)));
     let end = match is_complete {
         true => Some(("Complete", "CompletionsReached", "All pods succeeded.")),

@@ -59,8 +59,8 @@ impl World {
             let is_it = origin.is_of_docker()
                 && (origin.kind, origin.namespace.as_str(), origin.name.as_str()) == (kind.kind, namespace, name);
             is_it.then_some((service, origin))
-        });
-        found.filter(|_| self.document(kind, namespace, name).is_none())
+        })?;
+        self.document(kind, namespace, name).is_none().then_some(found)
     }
 
     pub fn workloads(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {

@@ -72,8 +72,10 @@ pub fn between(kind: &Kind, old: &World, new: &World, changed: Option<&Changed>)
     let mut after = affected.objects(kind, new);
     let mut entries = Vec::new();
     let mut written = BTreeMap::new();
-    let mut push = |key: Key, (version, is_logged): (u64, bool), before: Option<Value>, mut after: Option<Value>| {
-        after.iter_mut().for_each(|after| after["metadata"]["resourceVersion"] = version.to_string().into());
+    let mut push = |key: Key, version: u64, is_logged: bool, before: Option<Value>, mut after: Option<Value>| {
+        if let Some(after) = &mut after {
+            after["metadata"]["resourceVersion"] = version.to_string().into();
+        }
         entries.push(Entry { key, version, is_logged, before: before.map(Object::new), after: after.map(Object::new) });
     };
     // Each write is shown with the status from before. What follows from it is in the difference below.
@@ -83,13 +85,13 @@ pub fn between(kind: &Kind, old: &World, new: &World, changed: Option<&Changed>)
         let before = known.remove(&key);
         known.extend(object.clone().map(|object| (key.clone(), object)));
         written.insert(key.clone(), version);
-        push(key, (version, true), before, object);
+        push(key, version, true, before, object);
     }
     let mut differ = |key: Key, before: Option<Value>, now: Option<Value>| {
         // An object can change with another one while its own version stays.
         let since = written.get(&key).copied().unwrap_or(old.0.index());
         let own = now.as_ref().map(version_of).filter(|own| (since + 1..=new.0.index()).contains(own));
-        push(key, (own.unwrap_or(new.0.index()), false), before, now);
+        push(key, own.unwrap_or(new.0.index()), false, before, now);
     };
     for (key, object) in known {
         let now = after.remove(&key);

@@ -86,7 +86,9 @@ pub async fn watch(
     WatchOptions { mut selector, from, initial_events, bookmarks, seconds }: WatchOptions,
     form: Form,
 ) -> Result<Response<Body>, Refusal> {
-    target.name.iter().for_each(|name| selector.only(name));
+    if let Some(name) = &target.name {
+        selector.only(name);
+    }
     let watcher =
         Watcher { kind: target.kind.clone(), namespace: target.namespace.clone(), selector, form, bookmarks, shared };
     let Joined { mut state, mut steps } = watcher.shared.feeds.join(&target.kind, control, &watcher.shared.caller);

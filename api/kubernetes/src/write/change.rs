@@ -160,14 +160,18 @@ fn with_other_part(target: &Target, asked: Value, live: Option<&Value>) -> Value
         fields.remove(key);
         fields.extend(value.map(|value| (key.to_owned(), value)));
     };
-    let Some(mut object) = live.filter(|_| target.sub == "status").cloned() else {
+    let base = if target.sub == "status" { live } else { None };
+    let Some(mut object) = base.cloned() else {
         let mut object = asked;
         copy(&mut object, live, "status");
         return object;
     };
     copy(&mut object, Some(&asked), "status");
-    let labels = ["labels", "annotations"].into_iter().filter(|_| target.kind.custom().is_none());
-    for key in ["name", "uid", "resourceVersion", "managedFields"].into_iter().chain(labels) {
+    let mut keys = vec!["name", "uid", "resourceVersion", "managedFields"];
+    if target.kind.custom().is_none() {
+        keys.extend(["labels", "annotations"]);
+    }
+    for key in keys {
         copy(&mut object["metadata"], asked.get("metadata"), key);
     }
     object
@@ -247,13 +251,13 @@ pub fn clean(kind: &Kind, object: &mut Value) {
             "managedFields",
         ];
         metadata.retain(|key, _| of_clients.contains(&key.as_str()) && (kind.namespaced || key != "namespace"));
-        let annotations =
-            metadata.get_mut("annotations").and_then(Value::as_object_mut).filter(|_| kind.custom().is_none());
-        let is_empty = annotations.is_some_and(|annotations| {
-            annotations.remove(REVISION);
-            annotations.remove(crate::view::workload::DOCKER);
-            annotations.is_empty()
-        });
+        let annotations = metadata.get_mut("annotations").and_then(Value::as_object_mut);
+        let is_empty = kind.custom().is_none()
+            && annotations.is_some_and(|annotations| {
+                annotations.remove(REVISION);
+                annotations.remove(crate::view::workload::DOCKER);
+                annotations.is_empty()
+            });
         if is_empty {
             metadata.remove("annotations");
         }

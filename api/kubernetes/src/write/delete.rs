@@ -115,11 +115,11 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
         (_, None) if is_builtin(kind, namespace, name) => {
             return Ok(Decision::new([], done(target, &json!({"metadata": {"uid": ""}})), warnings));
         }
-        (_, None) => match world.docker_service(kind, namespace, name).filter(|_| kind.class == Class::Workload) {
+        (_, None) => match docker_workload(world, kind, namespace, name) {
             Some(_) if *propagation == Some(Propagation::Orphan) => {
                 return Err(Refusal::bad(format!("{name} is a service of docker, which cannot go without its pods")));
             }
-            Some((service, _)) => Write::RemoveService(service.id),
+            Some(service) => Write::RemoveService(service),
             None if kind.kind == "Job" => {
                 return Err(Refusal::no_method(format!(
                     "Job {name} is a run of a CronJob: delete that, or the service that it has left (docker service rm)"
@@ -191,7 +191,8 @@ pub async fn all(
     let mut warnings = Vec::new();
     for object in &found {
         let text = |key: &str| {
-            object["metadata"][key].as_str().filter(|_| key == "name" || kind.namespaced).map(str::to_owned)
+            let applies = key == "name" || kind.namespaced;
+            if applies { object["metadata"][key].as_str().map(str::to_owned) } else { None }
         };
         let one = Target { namespace: text("namespace"), name: text("name"), ..target.clone() };
         let options = options.clone();
@@ -224,7 +225,10 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
     let mut writes = Vec::new();
     let typed = Pod::of(pod);
     let is_exempt = typed.status.phase == Phase::Pending || typed.is_terminating();
-    for document in world.documents(kind, Some(namespace)).iter().filter(|_| !is_exempt) {
+    if is_exempt {
+        return Ok(writes);
+    }
+    for document in &world.documents(kind, Some(namespace)) {
         let mut object = document.object()?;
         if !matches_label_selector(&object["spec"]["selector"], &pod["metadata"]["labels"]) {
             continue;
@@ -255,6 +259,14 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
         writes.push(Write::Put(to_document(kind, (namespace, document.name()), Some(document), object)?));
     }
     Ok(writes)
+}
+
+/// The service of Docker that is shown as this workload.
+fn docker_workload(world: &World, kind: &Kind, namespace: &str, name: &str) -> Option<skep_proto::model::ServiceId> {
+    if kind.class != Class::Workload {
+        return None;
+    }
+    world.docker_service(kind, namespace, name).map(|(service, _)| service.id)
 }
 
 fn for_admins() -> Refusal {

@@ -27,7 +27,9 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     {
         let target = container.as_object_mut().and_then(|fields| fields.remove("targetContainerName"));
         crate::schema::complete("v1.Container", container);
-        target.into_iter().for_each(|name| container["targetContainerName"] = name);
+        if let Some(name) = target {
+            container["targetContainerName"] = name;
+        }
     }
     let list = |pod: &Value, key: &str| pod["spec"][key].as_array().cloned().unwrap_or_default();
     let known = list(&live, "ephemeralContainers");
@@ -71,14 +73,17 @@ fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value)
     let position = |name| pod.container(name).map(|(_, index)| index).ok_or(format!("Not found: the container {name}"));
     let spec = &host["spec"];
     let shared = (spec["shareProcessNamespace"] == true).then_some("");
-    let position = wanted.as_str().or(shared).map(position).transpose()?.filter(|_| spec["hostPID"] != true);
+    let position = wanted.as_str().or(shared).map(position).transpose()?;
+    let position = if spec["hostPID"] == true { None } else { position };
     let name = pod_name(target.name(), container["name"].as_str().unwrap_or_default());
     let guest = EphemeralContainer { host: pod.task.id, target: position };
     let annotations = json!({LABEL: guest.to_string(), TARGET: wanted.as_str().unwrap_or_default()});
     let mut spec = json!({"containers": [container], "restartPolicy": "Never", "automountServiceAccountToken": false,
         "terminationGracePeriodSeconds": 1, "tolerations": [{"operator": "Exists"}]});
     for key in ["nodeName", "hostPID", "securityContext", "imagePullSecrets", "serviceAccountName"] {
-        host["spec"].get(key).into_iter().for_each(|value| spec[key] = value.clone());
+        if let Some(value) = host["spec"].get(key) {
+            spec[key] = value.clone();
+        }
     }
     // The namespace that they belong to is the host's.
     spec.get_mut("securityContext").and_then(Value::as_object_mut).map(|context| context.remove("sysctls"));

@@ -11,7 +11,7 @@ use crate::view::revision::without_empty;
 /// Both objects have their defaults.
 pub fn check(kind: &Kind, old: &Value, object: &Value, causes: &mut Causes) {
     let is_frozen = matches!(kind.kind, "ConfigMap" | "Secret") && old["immutable"] == true;
-    let frozen = ["/data", "/binaryData", "/immutable"].iter().filter(|_| is_frozen);
+    let frozen: &[&str] = if is_frozen { &["/data", "/binaryData", "/immutable"] } else { &[] };
     for field in fields(kind.kind).iter().chain(frozen) {
         // A stored Job may have `completions` although its manifest has none.
         let is_dropped = *field == "/spec/completions" && object.pointer(field).is_none();
@@ -59,7 +59,9 @@ fn essence(field: Option<&Value>) -> Option<Value> {
         claim.retain(|key, _| !["apiVersion", "kind", "status"].contains(&key.as_str()));
         let annotations =
             claim.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations")?.as_object_mut());
-        annotations.into_iter().for_each(|all| all.retain(|key, _| !is_reserved(key)));
+        if let Some(all) = annotations {
+            all.retain(|key, _| !is_reserved(key));
+        }
     }
     Some(without_empty(&field))
 }

@@ -21,19 +21,37 @@ const AGGREGATION: &str = "aggregated APIs, so no APIService can be registered";
 const SIGNING: &str = "CertificateSigningRequests";
 const SCHEDULING: &str = "second scheduler, so no pod can be bound to a node";
 
-/// (API group, resource, whether reading it is a sign too, part). Exporters list most kinds, and need none of them.
-const RIGHTS: [(&str, &str, bool, &str); 11] = [
-    ("", "nodes/proxy", true, KUBELET),
-    ("", "nodes/metrics", true, KUBELET),
-    ("", "nodes/stats", true, KUBELET),
-    ("", "nodes/log", true, KUBELET),
-    ("", "pods/binding", false, SCHEDULING),
-    ("storage.k8s.io", "volumeattachments", false, CSI),
-    ("storage.k8s.io", "volumeattachments/status", false, CSI),
-    ("storage.k8s.io", "csidrivers", false, CSI),
-    ("snapshot.storage.k8s.io", "volumesnapshotcontents/status", false, CSI),
-    ("apiregistration.k8s.io", "apiservices", false, AGGREGATION),
-    ("certificates.k8s.io", "certificatesigningrequests", false, SIGNING),
+/// A right that shows which part of Kubernetes a program needs.
+struct Right {
+    group: &'static str,
+    resource: &'static str,
+    /// Whether reading is a sign too. Exporters list most kinds, and need none of them.
+    counts_reads: bool,
+    part: &'static str,
+}
+
+impl Right {
+    const fn any_verb(group: &'static str, resource: &'static str, part: &'static str) -> Self {
+        Self { group, resource, counts_reads: true, part }
+    }
+
+    const fn writing(group: &'static str, resource: &'static str, part: &'static str) -> Self {
+        Self { group, resource, counts_reads: false, part }
+    }
+}
+
+const RIGHTS: [Right; 11] = [
+    Right::any_verb("", "nodes/proxy", KUBELET),
+    Right::any_verb("", "nodes/metrics", KUBELET),
+    Right::any_verb("", "nodes/stats", KUBELET),
+    Right::any_verb("", "nodes/log", KUBELET),
+    Right::writing("", "pods/binding", SCHEDULING),
+    Right::writing("storage.k8s.io", "volumeattachments", CSI),
+    Right::writing("storage.k8s.io", "volumeattachments/status", CSI),
+    Right::writing("storage.k8s.io", "csidrivers", CSI),
+    Right::writing("snapshot.storage.k8s.io", "volumesnapshotcontents/status", CSI),
+    Right::writing("apiregistration.k8s.io", "apiservices", AGGREGATION),
+    Right::writing("certificates.k8s.io", "certificatesigningrequests", SIGNING),
 ];
 const READS: [&str; 3] = ["get", "list", "watch"];
 
@@ -74,8 +92,11 @@ fn signs(kind: &Kind, object: &Value) -> Vec<(String, &'static str)> {
     if kind.group() == rbac::GROUP {
         return items(&object["rules"]).flat_map(of_rule).collect();
     }
-    let pod = ["/spec/jobTemplate/spec/template/spec", "/spec/template/spec", "/spec"].iter();
-    let volumes = pod.filter(|_| kind.is_workload()).find_map(|at| object.pointer(at)).map(|pod| &pod["volumes"]);
+    if !kind.is_workload() {
+        return Vec::new();
+    }
+    let pointers = ["/spec/jobTemplate/spec/template/spec", "/spec/template/spec", "/spec"];
+    let volumes = pointers.iter().find_map(|at| object.pointer(at)).map(|pod| &pod["volumes"]);
     let of_path = |path: &str| {
         let (_, part) = PATHS.iter().find(|(folder, _)| Path::new(path).starts_with(folder))?;
         Some((format!("mounts {path}"), *part))
@@ -87,10 +108,10 @@ fn signs(kind: &Kind, object: &Value) -> Vec<(String, &'static str)> {
 fn of_rule(rule: &Value) -> impl Iterator<Item = (String, &'static str)> {
     let has = move |key: &str, name: &str| items(&rule[key]).any(|own| own == name);
     let writes = items(&rule["verbs"]).any(|verb| !READS.iter().any(|read| verb == read));
-    let asked = RIGHTS.into_iter().filter(move |(group, resource, counts_reads, _)| {
-        has("apiGroups", group) && has("resources", resource) && (writes || *counts_reads)
+    let asked = RIGHTS.into_iter().filter(move |right| {
+        has("apiGroups", right.group) && has("resources", right.resource) && (writes || right.counts_reads)
     });
-    asked.map(|(_, resource, _, part)| (format!("grants {resource}"), part))
+    asked.map(|right| (format!("grants {}", right.resource), right.part))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -76,7 +76,9 @@ fn undone(world: &World, target: &Target, seen: &Value, asked: &Value) -> Option
         hide_template(&mut shown);
         without_empty(&shown) == wanted || without_empty(template) == wanted
     };
-    templates.rfind(is_wanted).filter(|_| wanted != without_empty(&seen["spec"]["template"]))
+    let template = templates.rfind(is_wanted)?;
+    let is_changed = wanted != without_empty(&seen["spec"]["template"]);
+    is_changed.then_some(template)
 }
 
 /// Puts the real values back where the client has kept what it saw.

@@ -40,10 +40,12 @@ pub fn update(target: &Target, live: &Value, document: &Document, object: &mut V
     }
     // A manifest does not name the node that the pod got.
     for key in ["nodeName", "ephemeralContainers"] {
-        wanted
-            .get(key)
-            .filter(|_| spec.is_object() && spec.get(key).is_none())
-            .inspect(|value| spec[key] = (*value).clone());
+        if let Some(value) = wanted.get(key)
+            && spec.is_object()
+            && spec.get(key).is_none()
+        {
+            spec[key] = value.clone();
+        }
     }
     if !is_same(&wanted, &spec) {
         let text = "Forbidden: pod updates may not change fields other than images and tolerations: delete the pod and create it again";

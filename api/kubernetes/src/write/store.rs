@@ -125,7 +125,10 @@ impl<'a> Store<'a> {
         'tries: for _ in 0..TRIES {
             let world = self.current().await?;
             let Decision { writes, mut answer, reread } = self.decide(&world, target, Arc::clone(&request)).await?;
-            let Some(sink) = self.sink.filter(|_| !writes.is_empty()) else { return Ok(answer) };
+            if writes.is_empty() {
+                return Ok(answer);
+            }
+            let Some(sink) = self.sink else { return Ok(answer) };
             for write in writes {
                 let removes = matches!(write, Write::RemoveDocument(..));
                 match sink.write(self.in_storage_version(&world, &target.kind, write).await?).await {

@@ -27,7 +27,9 @@ pub fn keep_stored(world: &World, kind: &Kind, (document, before): (&Document, &
         templates.filter(|template| Some(template) != stored.as_ref()).rfind(is_wanted)
     };
     let same = if before.pointer(pointer) == Some(wanted) { stored.clone() } else { earlier() };
-    same.into_iter().for_each(|same| *wanted = same);
+    if let Some(same) = same {
+        *wanted = same;
+    }
 }
 
 pub fn with_defaults(template: &Value) -> Value {

@@ -48,7 +48,9 @@ impl FromStr for Destination {
 
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.user.iter().try_for_each(|user| write!(f, "{user}@"))?;
+        if let Some(user) = &self.user {
+            write!(f, "{user}@")?;
+        }
         match self.port {
             Some(port) if self.host.contains(':') => write!(f, "[{}]:{port}", self.host),
             Some(port) => write!(f, "{}:{port}", self.host),

@@ -64,8 +64,8 @@ impl Connection {
     /// When the address, the context or a certificate cannot be used.
     pub fn client(&self) -> anyhow::Result<Client> {
         // Not with `env` on the flags: usage lines would then show them as if they had been given.
-        let host = self.host.clone().or_else(|| variable("DOCKER_HOST").filter(|_| self.context.is_none()));
-        let context = self.context.clone().or_else(|| variable("DOCKER_CONTEXT").filter(|_| host.is_none()));
+        let host = self.host.clone().or_else(|| if self.context.is_none() { variable("DOCKER_HOST") } else { None });
+        let context = self.context.clone().or_else(|| if host.is_none() { variable("DOCKER_CONTEXT") } else { None });
         let is_client = host.is_none() && !Path::new(DEFAULT_SOCKET).exists() && !Path::new(DEFAULT_ROOT).exists();
         let context = context.or_else(|| is_client.then(|| context::current(&docker_directory())).flatten());
         // The docker CLI's name for the daemon without a context.

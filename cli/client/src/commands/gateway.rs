@@ -351,7 +351,9 @@ impl DnsFlags {
 }
 
 fn set<T>(setting: &mut T, value: Option<T>) {
-    value.into_iter().for_each(|value| *setting = value);
+    if let Some(value) = value {
+        *setting = value;
+    }
 }
 
 /// `None` if the flag is not given.

@@ -75,7 +75,9 @@ fn text(access: &Access, user: &str) -> String {
     };
     let context = |(name, _): &(String, String)| {
         let mut context = json!({"cluster": name, "user": user});
-        access.namespace.iter().for_each(|namespace| context["namespace"] = json!(namespace));
+        if let Some(namespace) = &access.namespace {
+            context["namespace"] = json!(namespace);
+        }
         json!({"name": name, "context": context})
     };
     let file = json!({

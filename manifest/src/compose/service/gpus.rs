@@ -19,7 +19,10 @@ pub fn read(service: &Node, container: &mut ContainerSpec, is_swarm: bool, probl
         .try_fold(service, |node, key| node.get(key).map(|node| &**node));
     if is_swarm {
         let text = "devices: `stack deploy` does not support it: use `skep apply`, or generic_resources";
-        return reserved.iter().for_each(|node| problems.add(node.location, text));
+        if let Some(node) = reserved {
+            problems.add(node.location, text);
+        }
+        return;
     }
     let mut requests = Vec::new();
     for node in

@@ -67,7 +67,7 @@ fn long(node: &Node, problems: &mut Problems) -> Vec<PortConfig> {
             "target" => port.target = parsed(value, "target", "a port from 1 to 65535", problems).unwrap_or(0),
             "published" => {
                 let written = text(value, "published", problems);
-                published = range(&written).filter(|_| !written.is_empty());
+                published = if written.is_empty() { None } else { range(&written) };
                 if published.is_none() && !matches!(written.as_str(), "" | "0") {
                     let text = format!("published is a port from 1 to 65535 or a range, not {written:?}");
                     problems.add(value.location, text);

@@ -52,7 +52,9 @@ fn step(node: &Node, what: &str, names: &Names<'_>, problems: &mut Problems) -> 
             }
             "image" => {
                 step.image = text(value, "image", problems);
-                crate::check::image(&step.image).into_iter().for_each(|text| problems.add(value.location, text));
+                if let Some(text) = crate::check::image(&step.image) {
+                    problems.add(value.location, text);
+                }
             }
             "user" => step.user = text(value, "user", problems),
             "working_dir" => step.dir = text(value, "working_dir", problems),

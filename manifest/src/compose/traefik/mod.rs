@@ -162,7 +162,8 @@ impl Entry {
         }
         let backend = match router.get("service") {
             Some(name) => Some(backends.get(&name.to_ascii_lowercase())?),
-            None => backends.values().next().filter(|_| backends.len() == 1),
+            None if backends.len() == 1 => backends.values().next(),
+            None => None,
         };
         for (option, value) in backend.into_iter().flatten() {
             match option.trim_prefix("loadbalancer.") {

@@ -26,7 +26,7 @@ pub fn write(container: &ContainerSpec, origin: &Origin, requests: &Reservations
             out[key] = json!(true);
         }
     }
-    let limits = part.limits.as_ref().or(whole.filter(|_| origin.is_docker));
+    let limits = if origin.is_docker { part.limits.as_ref().or(whole) } else { part.limits.as_ref() };
     put(&mut out, "resources", resources(requests, limits));
     put(&mut out, "securityContext", security(container));
     for (key, probe) in

@@ -48,7 +48,7 @@ impl Data {
         }
         let seen = from.files.get(&(kind, name.to_owned())).cloned().unwrap_or_default();
         let label = seen.key.as_deref().unwrap_or_default();
-        let content = seen.content.filter(|_| !seen.is_template);
+        let content = if seen.is_template { None } else { seen.content };
         // A config or secret from a Kubernetes manifest has object and key in its name.
         let made = label.split_once('/').map(|(object, key)| (object.to_owned(), key.to_owned()));
         let made = made.filter(|(object, key)| {

@@ -224,7 +224,10 @@ fn scratch(mount: &Mount) -> Option<Value> {
 fn nfs(options: &VolumeOptions) -> Option<Value> {
     let driver = options.driver.as_ref()?;
     let option = |key: &str| driver.options.get(key).map(String::as_str).unwrap_or_default();
-    let path = option("device").strip_prefix(':').filter(|_| option("type") == "nfs4")?;
+    if option("type") != "nfs4" {
+        return None;
+    }
+    let path = option("device").strip_prefix(':')?;
     let server = option("o").split(',').find_map(|setting| setting.strip_prefix("addr="))?;
     Some(json!({"nfs": {"server": server, "path": path}}))
 }

@@ -30,7 +30,7 @@ fn cluster<'a>(stack: &'a Stack, number: &str) -> (Export<'a>, Observed) {
     let files = own.map(|file| {
         let seen = ExportedFile {
             key: Some(file.key.clone()),
-            content: file.content.clone().filter(|_| file.kind == FileKind::Config),
+            content: if file.kind == FileKind::Config { file.content.clone() } else { None },
             is_template: file.template_driver.is_some(),
         };
         ((file.kind, in_cluster[&(file.kind, file.name.clone())].clone()), seen)

@@ -19,7 +19,7 @@ impl Writer<'_> {
     pub fn workload(&mut self, origin: &Origin, spec: &ServiceSpec, labels: &mut Labels) -> Value {
         let index = self.objects.len();
         let own = self.reach.take(index, origin, spec);
-        let schedule = Schedule::read(labels).ok().flatten().filter(|_| origin.kind == Kind::CronJob);
+        let schedule = if origin.kind == Kind::CronJob { Schedule::read(labels).ok().flatten() } else { None };
         if schedule.is_some() {
             skep_proto::model::schedule::LABELS.iter().for_each(|label| drop(labels.remove(*label)));
         }
@@ -158,7 +158,8 @@ fn cron(schedule: &Schedule, job: Value) -> Value {
 }
 
 fn strategy(kind: Kind, update: &UpdateConfig, body: &mut Value) {
-    let ready = seconds(update.monitor).filter(|_| update.monitor != UpdateConfig::default().monitor);
+    let is_default = update.monitor == UpdateConfig::default().monitor;
+    let ready = if is_default { None } else { seconds(update.monitor) };
     let (surge, missing) = match update.order {
         UpdateOrder::StartFirst => (update.parallelism, 0),
         UpdateOrder::StopFirst => (0, update.parallelism),

@@ -247,7 +247,7 @@ impl<'a> Resolver<'a> {
         labels.extend(main.options.route.get("allow").map(|networks| (key(name, "allow"), networks.clone())));
         let guarded = if main.options.route.contains_key("forward-auth") { main } else { ingress };
         for (option, value) in guarded.options.route.iter().filter(|(option, _)| option.starts_with("forward-auth")) {
-            let url = self.authenticator(value).filter(|_| option == "forward-auth");
+            let url = if option == "forward-auth" { self.authenticator(value) } else { None };
             labels.insert(key(name, option), url.unwrap_or_else(|| value.clone()));
         }
         if let Some(object) = &ingress.options.headers {
@@ -353,9 +353,12 @@ impl Ingress {
 
     /// The name of the Secret for a host that has TLS. An entry without hosts is for all of them.
     fn secret_for(&self, host: &str) -> Option<&str> {
+        if host.is_empty() {
+            return None;
+        }
         let wildcard = host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
         let entries = [host, &wildcard, ""].into_iter().filter_map(|name| self.tls.get(name));
-        entries.min().filter(|_| !host.is_empty()).map(|(_, secret)| secret.as_str())
+        entries.min().map(|(_, secret)| secret.as_str())
     }
 }
 

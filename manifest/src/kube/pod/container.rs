@@ -162,7 +162,7 @@ pub fn read(
         problems.add(node.location, "a container needs a name and an image");
         return None;
     }
-    let by_default = default_pull(&container.image).filter(|_| !is_docker);
+    let by_default = if is_docker { None } else { default_pull(&container.image) };
     let own = part(&mut container);
     own.limits = resources::limits(&amounts.1);
     if own.role == Role::Init && (own.liveness.is_some() || own.readiness.is_some() || own.startup.is_some()) {
@@ -202,8 +202,12 @@ fn variables(
         details::of(container).variables = env::unresolved((from, own), context, amounts, &mut environment, problems);
         return (environment, false);
     }
-    from.iter().for_each(|node| env::from(node, context, &mut environment, problems));
-    own.iter().for_each(|node| env::read(node, context, amounts, &mut environment, problems));
+    if let Some(node) = from {
+        env::from(node, context, &mut environment, problems);
+    }
+    if let Some(node) = own {
+        env::read(node, context, amounts, &mut environment, problems);
+    }
     container.env = environment.lines();
     (environment, true)
 }

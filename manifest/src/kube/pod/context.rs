@@ -125,7 +125,7 @@ impl<'a> Context<'a> {
 
     /// The name of the pods' service account.
     pub fn account(&self) -> &'a str {
-        let spec = self.workload.template.spec.as_ref().filter(|_| self.has_details());
+        let spec = if self.has_details() { self.workload.template.spec.as_ref() } else { None };
         let named = |key| spec?.get(key)?.as_text();
         named("serviceAccountName").or_else(|| named("serviceAccount")).unwrap_or("default")
     }

@@ -133,7 +133,7 @@ impl Common {
 
 /// What every container gets before its own variables.
 fn variables(is_cut_off: bool, context: &Context<'_>) -> Vec<(&'static str, String)> {
-    let api = context.objects.known.subnet.and_then(api_address).filter(|_| !is_cut_off);
+    let api = if is_cut_off { None } else { context.objects.known.subnet.and_then(api_address) };
     let of_api = api.into_iter().flat_map(|address| {
         [
             ("KUBERNETES_SERVICE_HOST", address.to_string()),

@@ -202,7 +202,11 @@ fn all_of(node: &Node, context: &Context<'_>) -> Option<String> {
         _ => return None,
     };
     let own = all.iter().map(|(key, value)| super::escaped(&format!("{key}={value:?}\n")));
-    let added = context.added_labels.iter().filter(|_| std::ptr::eq(all, &context.meta.labels));
+    let are_labels = std::ptr::eq(all, &context.meta.labels);
+    if !are_labels {
+        return Some(own.collect());
+    }
+    let added = context.added_labels.iter();
     Some(own.chain(added.map(|(key, value)| format!("{key}=\"{value}\"\n"))).collect())
 }
 

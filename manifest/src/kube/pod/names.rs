@@ -15,7 +15,7 @@ pub fn name(task: &mut TaskSpec, context: &Context<'_>) {
     let pod = format!("{}-{{{{.Task.ShortID}}}}", name_prefix(name));
     let uses_node = task.networks.iter().any(|network| network.target == "host");
     // A stored pod keeps its uid from task to task.
-    let uid = context.objects.known.uids.get(name).filter(|_| kind == Kind::Pod);
+    let uid = if kind == Kind::Pod { context.objects.known.uids.get(name) } else { None };
     for container in &mut task.containers {
         container.env.iter_mut().for_each(|line| *line = line.replace(TASK_NAME, &pod));
         if let Some((details, uid)) = container.pod.as_mut().and_then(|pod| pod.details.as_mut()).zip(uid) {
@@ -34,5 +34,8 @@ pub fn name(task: &mut TaskSpec, context: &Context<'_>) {
 /// A name that the kernel would refuse is cut to 63 characters, as by the kubelet.
 fn host_name(pod: &str) -> &str {
     const KERNEL_LIMIT: usize = 64;
-    pod.get(..63).filter(|_| pod.len() > KERNEL_LIMIT).map_or(pod, |start| start.trim_end_matches(['-', '.']))
+    if pod.len() <= KERNEL_LIMIT {
+        return pod;
+    }
+    pod.get(..63).map_or(pod, |start| start.trim_end_matches(['-', '.']))
 }

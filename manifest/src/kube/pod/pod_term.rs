@@ -21,7 +21,10 @@ pub fn read_all(node: &Node, context: &Context<'_>, problems: &mut Problems) -> 
 /// The preferred anti-affinity in `affinity`.
 pub fn avoided(affinity: &Node, context: &Context<'_>) -> Vec<WeightedTerm> {
     let list = affinity.get("podAntiAffinity").and_then(|node| node.get(placement::PREFERRED));
-    let Some(list) = list.filter(|_| context.has_details()) else { return Vec::new() };
+    let Some(list) = list else { return Vec::new() };
+    if !context.has_details() {
+        return Vec::new();
+    }
     items(list, "podAntiAffinity", &mut Problems::default())
         .iter()
         .filter_map(|item| preference(item, context))

@@ -153,7 +153,7 @@ fn empty_dir(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Vol
     if context.owner.is_docker() {
         let size = limit.and_then(|bytes| u64::try_from(bytes).ok());
         let kind = if in_memory { MountKind::Tmpfs } else { MountKind::Volume };
-        let tmpfs = size.filter(|_| in_memory).map(|size| TmpfsOptions { size, ..TmpfsOptions::default() });
+        let tmpfs = if in_memory { size.map(|size| TmpfsOptions { size, ..TmpfsOptions::default() }) } else { None };
         return Volume::Mount(Box::new(Mount { tmpfs, ..mount(kind, String::new()) }));
     }
     if !in_memory {
@@ -214,7 +214,8 @@ fn claim(node: &Node, context: &Context<'_>, volumes: &mut Volumes, problems: &m
     if let Some(bound) = claim.persistent_volume(context.stack)
         && context.objects.known.binds_volumes()
     {
-        let Some(spec) = context.objects.persistent_volumes.get(bound).filter(|_| context.has_details()) else {
+        let spec = if context.has_details() { context.objects.persistent_volumes.get(bound) } else { None };
+        let Some(spec) = spec else {
             problems.add_missing(node.location, format!("there is no PersistentVolume {bound:?} for the claim {name}"));
             return Volume::Nothing;
         };

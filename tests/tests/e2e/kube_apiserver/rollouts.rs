@@ -209,8 +209,11 @@ impl Side<'_> {
         const NODE: &str = "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
         let mut groups = BTreeMap::<String, Vec<Value>>::new();
         for pod in items(&self.client.get(&format!("/api/v1/namespaces/{}/pods", self.namespace))?["items"]) {
-            let node =
-                pod["spec"].get("nodeName").or(pod["spec"].pointer(NODE)).filter(|_| self.kind == Kind::DaemonSet);
+            let node = if self.kind == Kind::DaemonSet {
+                pod["spec"].get("nodeName").or(pod["spec"].pointer(NODE))
+            } else {
+                None
+            };
             groups.entry(node.map_or(name(pod).to_owned(), Value::to_string)).or_default().push(pod.clone());
         }
         let mut groups: Vec<_> = groups.into_values().collect();

@@ -126,7 +126,8 @@ fn graph(window: &Window, name: &str, lines: &[Line], unit: fn(u64) -> String) -
                 @for (class, series) in lines { path.(class) d=(path(window, series, most.unwrap_or(0))) {} }
                 @if window.choice.at.is_some() { @let x = window.place(window.logs_end()); line x1=(x) x2=(x) y1="0" y2="100" {} }
                 @for column in 0..COLUMNS {
-                    @let (x, width) = (column * 1000 / COLUMNS, 1000 / COLUMNS);
+                    @let x = column * 1000 / COLUMNS;
+                    @let width = 1000 / COLUMNS;
                     a href=(window.link_to_logs(window.time(x + width))) tabindex="-1" { rect x=(x) width=(width) height="100" {} }
                 }
             }

@@ -155,7 +155,8 @@ fn failures(past: &Past) -> Html {
 fn logs(past: &Past) -> Html {
     let window = &past.window;
     let lines = past.logs.as_ref().map_or(&[][..], |logs| &logs.lines);
-    let first = lines.first().filter(|_| lines.len() >= LINES).map(|(_, line)| line.at / 1_000_000);
+    let is_full = lines.len() >= LINES;
+    let first = if is_full { lines.first().map(|(_, line)| line.at / 1_000_000) } else { None };
     let is_shown = |at: u64| (first.unwrap_or(window.since)..=window.logs_end()).contains(&at);
     let mut rows: Vec<_> = lines
         .iter()

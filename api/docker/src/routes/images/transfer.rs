@@ -126,7 +126,10 @@ pub(crate) fn with_user_agent(auth: Option<RegistryAuth>, agent: &str) -> Option
         serde_json::from_slice(&BASE64_URL_SAFE.decode(text).or_else(|_| BASE64_STANDARD.decode(text)).ok()?).ok()
     };
     let fields: Option<serde_json::Map<_, _>> = auth.as_ref().map_or_else(|| Some(Default::default()), read);
-    let Some(mut fields) = fields.filter(|_| !agent.is_empty()) else { return auth };
+    if agent.is_empty() {
+        return auth;
+    }
+    let Some(mut fields) = fields else { return auth };
     fields.insert("useragent".into(), agent.into());
     Some(RegistryAuth(BASE64_URL_SAFE.encode(serde_json::Value::Object(fields).to_string())))
 }

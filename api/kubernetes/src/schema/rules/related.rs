@@ -57,11 +57,9 @@ pub fn check(message: &str, object: &Value, path: &Path<'_>, causes: &mut Causes
             let lacks = |subject: &Value| {
                 subject["kind"] == "ServiceAccount" && subject["namespace"].as_str().is_none_or(str::is_empty)
             };
-            items("subjects")
-                .iter()
-                .position(lacks)
-                .into_iter()
-                .for_each(|n| causes.required(format_args!("subjects[{n}].namespace")));
+            if let Some(n) = items("subjects").iter().position(lacks) {
+                causes.required(format_args!("subjects[{n}].namespace"));
+            }
         }
         "v1.ConfigMap" => {
             let mut keys = object["data"].as_object().into_iter().flat_map(|data| data.keys());

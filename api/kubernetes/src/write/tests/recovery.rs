@@ -13,7 +13,8 @@ const NAMESPACE: &str = "/api/v1/namespaces/shop";
 const WIDGET: &str = "widgets.example.test/shop/a";
 
 async fn apply(cluster: &mut Cluster, kind: &str, name: &str, more: Value) {
-    let (kind, mut object) = (known(kind), example(known(kind), name));
+    let kind = known(kind);
+    let mut object = example(kind, name);
     crate::patch::merge(&mut object, &more);
     accepted(cluster, APPLY, &format!("{}/{name}?fieldManager=test", collection(kind)), object).await;
 }

@@ -41,7 +41,7 @@ pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {
     let files = contexts.join("tls").join(id).join("docker");
     let existing = |name: &str| -> Option<PathBuf> { Some(files.join(name)).filter(|path| path.exists()) };
     let skips = endpoint["SkipTLSVerify"].as_bool().unwrap_or(false);
-    let ca = existing("ca.pem").filter(|_| !skips);
+    let ca = if skips { None } else { existing("ca.pem") };
     let own = existing("cert.pem").zip(existing("key.pem"));
     ensure!(
         ca.is_some() || own.is_none() || skips,

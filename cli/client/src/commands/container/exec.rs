@@ -99,7 +99,7 @@ pub async fn execute(
     let created: ExecCreated =
         parse(&client.post(&format!("/containers/{}/exec", encode(container)), &request).await?)?;
     let path = format!("/exec/{}", created.id);
-    let console_size = terminal::size().filter(|_| flags.tty && !flags.detach).map(Into::into);
+    let console_size = if flags.tty && !flags.detach { terminal::size().map(Into::into) } else { None };
     let start = ExecStart { detach: flags.detach, tty: flags.tty, console_size };
     if flags.detach {
         client.post(&format!("{path}/start"), &start).await?;

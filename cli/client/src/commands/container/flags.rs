@@ -354,7 +354,10 @@ fn network_name(text: &str) -> &str {
 
 fn network_options(text: &str) -> anyhow::Result<EndpointConfig> {
     let mut endpoint = EndpointConfig::default();
-    for part in text.split(',').filter(|_| text.contains('=')) {
+    if !text.contains('=') {
+        return Ok(endpoint);
+    }
+    for part in text.split(',') {
         let wrong = || format!("--network {text}: {part:?}");
         match part.split_once('=') {
             Some(("name", _)) => {}

@@ -154,7 +154,9 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
         flags: Some(flags.deploy.once()?).filter(|once| *once != ApplyFlags::default()),
     };
     let Followed { following, hook_secret } = serde_json::from_slice(&client.post(&path(stack), &request).await?)?;
-    following.deploy_key.iter().for_each(|key| println!("Deploy key:     {key}"));
+    if let Some(key) = &following.deploy_key {
+        println!("Deploy key:     {key}");
+    }
     println!("Webhook:        https://MANAGER:7443/skep/hooks/{stack}, where the daemon has --dashboard");
     println!("                The git server must trust `skep swarm ca`, or the daemon needs --dashboard-cert.");
     println!("Webhook secret: {hook_secret}");

@@ -109,8 +109,9 @@ fn write(batch: &LogBatch, style: &Style<'_>) -> std::io::Result<()> {
             if style.timestamps {
                 write!(text, "{} ", log_timestamp(line.at))?;
             }
-            let label = &labels[line.origin];
-            label.iter().try_for_each(|label| write!(text, "{label}    | "))?;
+            if let Some(label) = &labels[line.origin] {
+                write!(text, "{label}    | ")?;
+            }
             match is_terminal {
                 true => text.extend(for_terminal(&line.text).bytes()),
                 false => text.extend_from_slice(&line.bytes()),

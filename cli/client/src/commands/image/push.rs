@@ -42,7 +42,8 @@ pub async fn run(flags: PushFlags, client: &Client) -> anyhow::Result<()> {
         println!("Using default tag: latest");
     }
     // A digest stays in the name: the daemon refuses it.
-    let (name, tag) = match full.rsplit_once(':').filter(|_| !full.contains('@')) {
+    let tagged = if full.contains('@') { None } else { full.rsplit_once(':') };
+    let (name, tag) = match tagged {
         Some((name, _)) if flags.all_tags => (name, String::new()),
         Some((name, tag)) => (name, format!("tag={}", encode(tag))),
         None => (full.as_str(), String::new()),

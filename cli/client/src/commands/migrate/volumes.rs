@@ -78,7 +78,9 @@ async fn is_complete(client: &Client, name: &str) -> anyhow::Result<bool> {
 fn labels_of(volume: &Value) -> Value {
     let mut labels = volume["Labels"].clone();
     let is_refused = |key: &str| skep_proto::settings::mistakes::of_plain_volume("", key).is_some();
-    labels.as_object_mut().into_iter().for_each(|all| all.retain(|key, _| !is_refused(key)));
+    if let Some(all) = labels.as_object_mut() {
+        all.retain(|key, _| !is_refused(key));
+    }
     labels
 }
 

@@ -82,7 +82,8 @@ fn unpack(path: &Path) -> anyhow::Result<Programs> {
 
 /// From `e_machine` (elf(5)).
 fn architecture(program: &[u8]) -> anyhow::Result<&'static str> {
-    match program.get(18..20).filter(|_| program.starts_with(b"\x7fELF")) {
+    let machine = if program.starts_with(b"\x7fELF") { program.get(18..20) } else { None };
+    match machine {
         Some([62, 0]) => Ok("amd64"),
         Some([183, 0]) => Ok("arm64"),
         _ => bail!("the programs are neither for amd64 nor for arm64"),

@@ -170,8 +170,12 @@ fn one_off(original: &Value, command: &[String], flags: &RunFlags) -> anyhow::Re
     if !command.is_empty() || flags.entrypoint.is_some() {
         container["Args"] = json!(command);
     }
-    flags.entrypoint.iter().for_each(|program| container["Command"] = json!([program]));
-    flags.user.iter().for_each(|user| container["User"] = json!(user));
+    if let Some(program) = &flags.entrypoint {
+        container["Command"] = json!([program]);
+    }
+    if let Some(user) = &flags.user {
+        container["User"] = json!(user);
+    }
     let key = |line: &str| line.split('=').next().map(str::to_owned);
     let mut env: Vec<_> = container["Env"].as_array().into_iter().flatten().map(text).collect();
     env.retain(|line| flags.env.iter().all(|own| key(own) != key(line)));

@@ -31,13 +31,25 @@ pub fn text(service: &Service, networks: &BTreeMap<String, String>) -> String {
         out.below_some("Completed", update.completed_at.as_ref());
         out.below("Message", &update.message);
     }
-    task.placement.iter().for_each(|placement| out.placement(placement));
-    spec.update_config.iter().for_each(|config| out.rollout("UpdateConfig", config));
-    spec.rollback_config.iter().for_each(|config| out.rollout("RollbackConfig", config));
-    task.container_spec.iter().for_each(|container| out.container(container));
+    if let Some(placement) = &task.placement {
+        out.placement(placement);
+    }
+    if let Some(config) = &spec.update_config {
+        out.rollout("UpdateConfig", config);
+    }
+    if let Some(config) = &spec.rollback_config {
+        out.rollout("RollbackConfig", config);
+    }
+    if let Some(container) = &task.container_spec {
+        out.container(container);
+    }
     if let Some(resources) = &task.resources {
-        resources.reservations.iter().for_each(|r| out.resources("Reservations", r.nano_cpus, r.memory_bytes, 0));
-        resources.limits.iter().for_each(|l| out.resources("Limits", l.nano_cpus, l.memory_bytes, l.pids));
+        if let Some(reserved) = &resources.reservations {
+            out.resources("Reservations", reserved.nano_cpus, reserved.memory_bytes, 0);
+        }
+        if let Some(limits) = &resources.limits {
+            out.resources("Limits", limits.nano_cpus, limits.memory_bytes, limits.pids);
+        }
     }
     let attached = task.networks.iter().map(|network| networks.get(&network.target).unwrap_or(&network.target));
     out.line("Networks", &attached.cloned().collect::<Vec<_>>().join(" "));

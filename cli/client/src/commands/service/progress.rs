@@ -116,7 +116,8 @@ async fn wait(client: &Client, service: &str, failures: &[&str], shown: bool) ->
                 progress.trouble.unwrap_or_default()
             );
         }
-        match progress.given_up.filter(|_| progress.running < progress.wanted) {
+        let given_up = if progress.running < progress.wanted { progress.given_up } else { None };
+        match given_up {
             Some(time) if over.get_or_insert_with(Instant::now).elapsed() >= time => {
                 bar.abandon();
                 let why = progress.trouble.unwrap_or_default();

@@ -97,8 +97,9 @@ pub async fn run(args: BackupArgs, client: &Client) -> anyhow::Result<()> {
                 return Ok(());
             }
             let BackupStatus { last, error, .. } = wait(client, &volume).await?;
-            let Some(last) = last.filter(|_| error.is_empty()) else {
-                bail!("the backup of {volume} has failed: {}", printable(&error))
+            let last = match last {
+                Some(last) if error.is_empty() => last,
+                _ => bail!("the backup of {volume} has failed: {}", printable(&error)),
             };
             eprintln!("Saved {} to {}, which has grown by {}.", bytes(last.size), last.target, bytes(last.added));
             if !last.warning.is_empty() {

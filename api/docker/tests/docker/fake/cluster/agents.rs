@@ -32,7 +32,8 @@ pub async fn run(manager: Weak<Manager>, proposer: Proposals, engines: BTreeMap<
 
 /// `None` if the task is as desired.
 async fn step(task: &Task, node: NodeId, engine: &FakeEngine) -> Option<TaskStatus> {
-    let (state, status) = (task.status.state, |state| TaskStatus::new(state, now()));
+    let state = task.status.state;
+    let status = |state| TaskStatus::new(state, now());
     match task.desired {
         _ if state < TaskState::Assigned || state.is_terminal() => None,
         TaskState::Ready if state < TaskState::Ready => Some(status(TaskState::Ready)),

@@ -202,13 +202,9 @@ impl Facts<'_> {
                     node.clone(),
                 ));
             }
-            places.extend(
-                self.source
-                    .nodes
-                    .keys()
-                    .filter(|_| tasks.is_empty())
-                    .map(|node| (text(&mount["Source"]), node.clone())),
-            );
+            if tasks.is_empty() {
+                places.extend(self.source.nodes.keys().map(|node| (text(&mount["Source"]), node.clone())));
+            }
         }
         let image = tasks.first().map(|(node, container)| (node.clone(), text(&container["Image"])));
         let mut found = Found { image, ..Found::default() };
