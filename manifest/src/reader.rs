@@ -290,7 +290,7 @@ impl Opened<'_> {
             origins.insert(key, composes.clone());
         }
         let cluster = ClusterContext::of_stack(&self.cluster, !parts.services.is_empty());
-        let of_kube = kube::earlier::read(&self.kubes, (earlier, &cluster), &given, problems);
+        let of_kube = kube::earlier::read(&self.kubes, earlier, &cluster, &given, problems);
         let kubes: BTreeSet<String> =
             self.kubes.iter().filter_map(|node| self.origins.get(&node.location.file)).cloned().collect();
         for service in &of_kube.parts.services {

@@ -28,12 +28,18 @@ pub fn piece(id: &str, element: &Html) -> Html {
     maud::html! { (start) (element) (end) }
 }
 
+#[derive(Debug, Default, PartialEq)]
+struct Piece {
+    id: String,
+    html: String,
+}
+
 /// A page at one revision of the cluster.
 pub struct Page {
     pub revision: u64,
     pub html: String,
     /// Inner ones first. Where a piece contains another one, it has a placeholder for that.
-    pieces: Vec<(String, String)>,
+    pieces: Vec<Piece>,
     /// The message for readers of the page before this one.
     update: Option<(u64, Option<Bytes>)>,
 }
@@ -56,9 +62,9 @@ impl Page {
 
     fn difference(&self, before: Option<&Self>) -> Option<Bytes> {
         let old: HashMap<&str, &str> =
-            before.iter().flat_map(|page| &page.pieces).map(|(id, html)| (&**id, &**html)).collect();
-        let new = self.pieces.iter().filter(|(id, html)| old.get(&**id) != Some(&&**html)).map(|(_, html)| &**html);
-        message(&new.collect::<Vec<_>>())
+            before.iter().flat_map(|page| &page.pieces).map(|piece| (piece.id.as_str(), piece.html.as_str())).collect();
+        let new = self.pieces.iter().filter(|piece| old.get(piece.id.as_str()) != Some(&piece.html.as_str()));
+        message(&new.map(|piece| piece.html.as_str()).collect::<Vec<_>>())
     }
 }
 
@@ -73,33 +79,34 @@ fn message(pieces: &[&str]) -> Option<Bytes> {
 
 /// The text of a page that is not live.
 pub fn without_marks(marked: &str) -> String {
-    split(marked).0
+    let (html, _) = split(marked);
+    html
 }
 
 /// The page without marks, and its pieces.
-fn split(marked: &str) -> (String, Vec<(String, String)>) {
+fn split(marked: &str) -> (String, Vec<Piece>) {
     let mut html = String::with_capacity(marked.len());
     let mut pieces = Vec::new();
-    let mut open: Vec<(String, String)> = Vec::new();
-    let mut add = |text: &str, open: &mut Vec<(String, String)>| {
+    let mut open: Vec<Piece> = Vec::new();
+    let mut add = |text: &str, open: &mut Vec<Piece>| {
         html.push_str(text);
-        if let Some((_, piece)) = open.last_mut() {
-            piece.push_str(text);
+        if let Some(piece) = open.last_mut() {
+            piece.html.push_str(text);
         }
     };
     let mut parts = marked.split(mark());
     add(parts.next().unwrap_or_default(), &mut open);
     for part in parts {
         if let Some((id, text)) = part.strip_prefix('(').and_then(|part| part.split_once('\u{1}')) {
-            open.push((id.to_owned(), String::new()));
+            open.push(Piece { id: id.to_owned(), html: String::new() });
             add(text, &mut open);
         } else if let Some(text) = part.strip_prefix(')') {
-            let (id, piece) = open.pop().unwrap_or_default();
-            if let Some((_, outer)) = open.last_mut() {
-                let id = maud::html! { template data-keep=(id) {} }.into_string();
-                outer.push_str(&id);
+            let piece = open.pop().unwrap_or_default();
+            if let Some(outer) = open.last_mut() {
+                let placeholder = maud::html! { template data-keep=(piece.id) {} }.into_string();
+                outer.html.push_str(&placeholder);
             }
-            pieces.push((id, piece));
+            pieces.push(piece);
             add(text, &mut open);
         }
     }
@@ -142,7 +149,7 @@ mod tests {
     fn an_id_never_becomes_part_of_the_page() {
         let page = Page::new(1, &piece("a\u{1}<b>", &maud::html! { p { "text" } }).into_string(), None);
         assert_eq!(page.html, "<p>text</p>");
-        assert_eq!(page.pieces, [("a<b>".to_owned(), "<p>text</p>".to_owned())]);
+        assert_eq!(page.pieces, [Piece { id: "a<b>".to_owned(), html: "<p>text</p>".to_owned() }]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RequestError> 
     if bytes.is_empty() {
         return read(Value::Null);
     }
-    let (objects, values) = count(bytes);
+    let Counts { objects, values } = count(bytes);
     for (what, found, limit) in [("objects", objects, MAX_OBJECTS), ("values", values, MAX_VALUES)] {
         if found > limit {
             return Err(RequestError::bad_request(format!("the request has {found} {what}, the limit is {limit}")));
@@ -35,8 +35,14 @@ pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RequestError> 
     read(serde_json::from_slice(bytes).map_err(|e| RequestError::bad_request(format!("invalid JSON: {e}")))?)
 }
 
+#[derive(Debug, PartialEq)]
+struct Counts {
+    objects: usize,
+    values: usize,
+}
+
 /// Upper bounds on the objects and the values in a JSON text.
-fn count(bytes: &[u8]) -> (usize, usize) {
+fn count(bytes: &[u8]) -> Counts {
     let mut objects = 0;
     let mut values = 1;
     let mut is_in_text = false;
@@ -47,14 +53,14 @@ fn count(bytes: &[u8]) -> (usize, usize) {
             b'\\' => drop(rest.next()),
             _ if is_in_text => {}
             b'{' => {
-                objects = objects + 1;
-                values = values + 1;
+                objects += 1;
+                values += 1;
             }
             b'[' | b',' => values += 1,
             _ => {}
         }
     }
-    (objects, values)
+    Counts { objects, values }
 }
 
 ///
@@ -330,7 +336,7 @@ mod tests {
 
     #[test]
     fn values_are_counted_before_they_are_decoded() {
-        assert_eq!(count(br#"{"a\"{,":[1,{}]}"#), (2, 5));
+        assert_eq!(count(br#"{"a\"{,":[1,{}]}"#), Counts { objects: 2, values: 5 });
         let many = format!(r#"{{"List":[{}{{}}]}}"#, "{},".repeat(MAX_OBJECTS));
         let error = from_bytes::<Body>(many.as_bytes()).unwrap_err();
         assert_eq!(error.to_string(), "the request has 150002 objects, the limit is 150000");

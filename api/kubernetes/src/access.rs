@@ -104,8 +104,8 @@ impl Local {
         let name = format!("kubectl-{}-{}", user.trim_end_matches('-'), random_suffix());
         let expires = (self.backend.clock)().after(Duration::from_secs(request.ttl));
         let (token, warning) = match &request.namespace {
-            Some(namespace) => account::create(&*control, (namespace, &name), request.role, expires).await?,
-            None => (create_token(&*control, &name, (request.role, Vec::new()), Some(expires)).await?, None),
+            Some(namespace) => account::create(&*control, namespace, &name, request.role, expires).await?,
+            None => (create_token(&*control, &name, request.role, Vec::new(), Some(expires)).await?, None),
         };
         self.open(&*control).await?;
         let cluster = control.state().cluster().ok_or(ControlError::NotInSwarm)?;

@@ -24,7 +24,7 @@ use crate::refusal::{self, Refusal};
 use crate::request::{Call, Form, Target, Verb};
 use crate::schema::openapi;
 use crate::token::{self, Binding};
-use crate::view::node::VERSION;
+use crate::view::node::{KubernetesVersion, VERSION};
 use crate::view::{Key, World};
 use crate::watch::{self, Feeds, History, Shared, computed};
 use crate::webhook::admission::{Attempt, Requester, Review};
@@ -51,6 +51,14 @@ pub struct Api {
     /// Version of the daemon.
     version: Arc<str>,
     commit: Arc<str>,
+}
+
+/// Who has sent a request.
+struct Identity {
+    user: Token,
+    account: Option<Account>,
+    /// What ends its streams: the token's removal, its expiry, or that the API is turned off.
+    credential: Credential,
 }
 
 impl Api {
@@ -81,7 +89,7 @@ impl Api {
         let header = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = header.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().trim().to_owned();
         // Authenticate before reading the rest of the request.
-        let (user, account, credential) = match self.user(&token).await {
+        let Identity { user, account, credential } = match self.user(&token).await {
             Ok(found) => found,
             Err(refusal) => return refusal.response(),
         };
@@ -102,8 +110,7 @@ impl Api {
         })
     }
 
-    /// The token, and what ends its streams: its removal, its expiry, or that the API is turned off.
-    async fn user(&self, token: &str) -> Result<(Token, Option<Account>, Credential), Refusal> {
+    async fn user(&self, token: &str) -> Result<Identity, Refusal> {
         let unauthorized = || Refusal::new(401, "Unauthorized", "Unauthorized");
         if token.is_empty() {
             return Err(unauthorized());
@@ -113,7 +120,7 @@ impl Api {
         let find = |world: World| {
             let state = &*world.0;
             if !is_token(token) {
-                let (account, claims, binding) = token::verify(&world, token, now)?;
+                let token::Verified { account, claims, binding } = token::verify(&world, token, now)?;
                 let role =
                     if claims.aud.iter().any(|one| one == token::OF_VIEWER) { Role::Viewer } else { Role::Admin };
                 let user = Token { name: account.user(), role, created: now, expires: None, stacks: Vec::new() };
@@ -137,12 +144,16 @@ impl Api {
                         Credential::new(&self.backend, state, &paths, Some(Timestamp(claims.exp.saturating_mul(1000))))
                     }
                 };
-                return claims.aud.iter().any(|one| one == ISSUER).then_some((user, Some(account), credential));
+                return claims.aud.iter().any(|one| one == ISSUER).then_some(Identity {
+                    user,
+                    account: Some(account),
+                    credential,
+                });
             }
             let user = find_token(state, token, now)?;
             let credential =
                 Credential::new(&self.backend, state, &[&user.path(), &access::setting_path()], user.expires);
-            Some((user, None, credential))
+            Some(Identity { user, account: None, credential })
         };
         if let Some(found) = find(World(confirmed_state(&*control).await?)) {
             return Ok(found);
@@ -211,7 +222,7 @@ impl Api {
                     let mut query = call.query.clone();
                     let watches = verb == Verb::Get && target.sub != "proxy" && query.is_true("watch");
                     let only = query.text("fieldSelector");
-                    account.authorize(&world, &review::of_objects(verb, &target, &resource, (watches, &only)))?;
+                    account.authorize(&world, &review::of_objects(verb, &target, &resource, watches, &only))?;
                 } else {
                     review::authorize(&call.user, verb, &target)?;
                 }
@@ -229,7 +240,9 @@ impl Api {
         if let Some(builtin) = Target::read(path) {
             return Ok(builtin);
         }
-        let read = |world: World| Target::read_with(path, |name| self.definitions.find(&world, name));
+        let read = |world: World| {
+            Target::read_with(path, |group, version, plural| self.definitions.find(&world, group, version, plural))
+        };
         // A definition that another manager has just stored may not be here yet.
         match read(World(self.backend.control()?.state())) {
             Some(custom) => Ok(custom),
@@ -238,7 +251,7 @@ impl Api {
     }
 
     fn version(&self) -> Value {
-        let (major, minor) = VERSION;
+        let KubernetesVersion { major, minor } = VERSION;
         // The Python client refuses an answer that lacks one of these.
         json!({"major": major, "minor": minor, "gitVersion": format!("v{major}.{minor}.0+skep-{}", self.version),
             "gitCommit": &*self.commit, "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none",

@@ -79,13 +79,20 @@ pub fn groups(custom: &[Kind]) -> Vec<(&str, Vec<&str>)> {
     all.into_iter().map(sorted).collect()
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    stage: u8,
+    major: u32,
+    minor: u32,
+}
+
 /// Stable versions before beta and alpha, and higher numbers first. `None` for any other name.
-fn priority(version: &str) -> Option<(u8, u32, u32)> {
+fn priority(version: &str) -> Option<Priority> {
     let numbers = version.strip_prefix('v')?;
     let staged =
         [(1, "beta"), (0, "alpha")].into_iter().find_map(|(stage, word)| Some((stage, numbers.split_once(word)?)));
     let (stage, (major, minor)) = staged.unwrap_or((2, (numbers, "0")));
-    Some((stage, major.parse().ok()?, minor.parse().ok()?))
+    Some(Priority { stage, major: major.parse().ok()?, minor: minor.parse().ok()? })
 }
 
 /// `/api` or `/apis`. Clients since 1.26 get everything in one document, others ask for each group.
@@ -102,10 +109,11 @@ pub fn root(custom: &[Kind], is_core: bool, aggregated: bool) -> Value {
     if is_core {
         return json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": []});
     }
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.map(describe).collect::<Vec<_>>()})
+    let groups: Vec<_> = groups.map(|(group, versions)| describe(group, &versions)).collect();
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
-fn describe((group, versions): (&str, Vec<&str>)) -> Value {
+fn describe(group: &str, versions: &[&str]) -> Value {
     let versions: Vec<_> =
         versions.iter().map(|one| json!({"groupVersion": api_version(group, one), "version": one})).collect();
     json!({"name": group, "preferredVersion": versions.first(), "versions": versions})
@@ -135,7 +143,8 @@ fn aggregate(custom: &[Kind], group: &str, version: &str) -> Value {
 
 /// `/apis/GROUP`.
 pub fn group(custom: &[Kind], name: &str) -> Option<Value> {
-    let mut group = describe(groups(custom).into_iter().find(|(group, _)| *group == name && !name.is_empty())?);
+    let (_, versions) = groups(custom).into_iter().find(|(group, _)| *group == name && !name.is_empty())?;
+    let mut group = describe(name, &versions);
     group["kind"] = json!("APIGroup");
     group["apiVersion"] = json!("v1");
     Some(group)

@@ -69,9 +69,10 @@ pub async fn answer(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return rewritten(response, &prefix).await;
     }
-    let sides = (hyper::upgrade::on(&mut call.request), hyper::upgrade::on(&mut response));
+    let of_client = hyper::upgrade::on(&mut call.request);
+    let of_pod = hyper::upgrade::on(&mut response);
     skep_io::task::spawn(async move {
-        let (Ok(client), Ok(pod)) = tokio::join!(sides.0, sides.1) else { return };
+        let (Ok(client), Ok(pod)) = tokio::join!(of_client, of_pod) else { return };
         let mut client = TokioIo::new(client);
         let mut pod = TokioIo::new(pod);
         tokio::select! {

@@ -56,13 +56,13 @@ pub struct Target {
 impl Target {
     /// Reads `/api/v1/…` and `/apis/GROUP/VERSION/…` for a built-in kind.
     pub fn read(path: &str) -> Option<Self> {
-        Self::read_with(path, |(group, version, plural)| {
+        Self::read_with(path, |group, version, plural| {
             kinds::find(group, plural).filter(|kind| kind.version() == version).cloned()
         })
     }
 
     /// `find` gets group, version and plural.
-    pub fn read_with(path: &str, find: impl FnOnce((&str, &str, &str)) -> Option<Kind>) -> Option<Self> {
+    pub fn read_with(path: &str, find: impl FnOnce(&str, &str, &str) -> Option<Kind>) -> Option<Self> {
         let parts: Vec<String> = path.trim_matches('/').split('/').map(decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let (group, version, rest) = match parts.as_slice() {
@@ -77,7 +77,7 @@ impl Target {
             rest => (None, rest),
         };
         let (plural, rest) = rest.split_first()?;
-        let kind = find((group, version, plural))?;
+        let kind = find(group, version, plural)?;
         let (name, sub) = match rest {
             [] => (None, String::new()),
             // The rest is the path in the pod.

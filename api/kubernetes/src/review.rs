@@ -65,12 +65,7 @@ pub fn check_selector(user: &Token, kind: &Kind, selector: &Selector) -> Result<
 }
 
 /// What a request about objects asks of an account. `fields` is its field selector.
-pub fn of_objects<'a>(
-    verb: Verb,
-    target: &'a Target,
-    resource: &'a str,
-    (watches, fields): (bool, &'a str),
-) -> Access<'a> {
+pub fn of_objects<'a>(verb: Verb, target: &'a Target, resource: &'a str, watches: bool, fields: &'a str) -> Access<'a> {
     let verb = match (verb, &target.name, target.sub.as_str()) {
         // A WebSocket is opened with GET.
         (_, _, "exec" | "attach" | "portforward") => "create",
@@ -138,7 +133,7 @@ pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: 
             let asked = spec["audiences"].as_array().filter(|all| !all.is_empty());
             let is_wanted = |own: &String| asked.map_or(own == ISSUER, |all| all.iter().any(|one| one == own));
             match token::verify(world, spec["token"].as_str().unwrap_or_default(), now) {
-                Some((other, claims, _)) if claims.aud.iter().any(is_wanted) => {
+                Some(token::Verified { account: other, claims, .. }) if claims.aud.iter().any(is_wanted) => {
                     json!({"authenticated": true, "user": info(&other), "audiences": claims.aud})
                 }
                 _ => json!({"authenticated": false, "error": "invalid bearer token"}),

@@ -21,12 +21,23 @@ struct Term {
     test: Requirement,
 }
 
-/// A field that can be selected: its name in selectors, its paths in objects (the first with a value counts), and its
-/// text where it is absent.
-type Field = (&'static str, &'static str, &'static str);
+/// A field that can be selected.
+#[derive(Clone, Copy)]
+struct Field {
+    /// Its name in selectors.
+    name: &'static str,
+    /// Its paths in objects. The first with a value counts.
+    path: &'static str,
+    /// Its text where it is absent.
+    absent: &'static str,
+}
 
 const fn plain(name: &'static str) -> Field {
-    (name, name, "")
+    with_default(name, "")
+}
+
+const fn with_default(name: &'static str, absent: &'static str) -> Field {
+    Field { name, path: name, absent }
 }
 
 const NAME: Field = plain("metadata.name");
@@ -36,11 +47,11 @@ const FIELDS: &[(&str, Field)] = &[
     ("Pod", plain("spec.nodeName")),
     ("Pod", plain("spec.restartPolicy")),
     ("Pod", plain("spec.schedulerName")),
-    ("Pod", ("spec.serviceAccountName", "spec.serviceAccountName", "default")),
-    ("Pod", ("spec.hostNetwork", "spec.hostNetwork", "false")),
+    ("Pod", with_default("spec.serviceAccountName", "default")),
+    ("Pod", with_default("spec.hostNetwork", "false")),
     ("Pod", plain("status.phase")),
     ("Pod", plain("status.podIP")),
-    ("Pod", ("status.podIPs", "status.podIP", "")),
+    ("Pod", Field { name: "status.podIPs", path: "status.podIP", absent: "" }),
     ("Pod", plain("status.nominatedNodeName")),
     ("Event", plain("involvedObject.kind")),
     ("Event", plain("involvedObject.namespace")),
@@ -51,16 +62,16 @@ const FIELDS: &[(&str, Field)] = &[
     ("Event", plain("involvedObject.fieldPath")),
     ("Event", plain("reason")),
     ("Event", plain("reportingComponent")),
-    ("Event", ("source", "source.component|reportingComponent", "")),
+    ("Event", Field { name: "source", path: "source.component|reportingComponent", absent: "" }),
     ("Event", plain("type")),
     ("Secret", plain("type")),
     ("Service", plain("spec.clusterIP")),
     ("Service", plain("spec.type")),
     ("Namespace", plain("status.phase")),
-    ("Node", ("spec.unschedulable", "spec.unschedulable", "false")),
-    ("ReplicaSet", ("status.replicas", "status.replicas", "0")),
-    ("ReplicationController", ("status.replicas", "status.replicas", "0")),
-    ("Job", ("status.successful", "status.succeeded", "0")),
+    ("Node", with_default("spec.unschedulable", "false")),
+    ("ReplicaSet", with_default("status.replicas", "0")),
+    ("ReplicationController", with_default("status.replicas", "0")),
+    ("Job", Field { name: "status.successful", path: "status.succeeded", absent: "0" }),
 ];
 
 impl Selector {
@@ -172,10 +183,10 @@ fn field(kind: Option<&Kind>, term: &str) -> Result<Term, String> {
         true => text.replace("involvedObject", "regarding").replace("reportingComponent", "reportingController"),
         false => text.to_owned(),
     };
-    let of_kind = of_kind.filter(|(name, ..)| !is_renamed || *name != "source");
+    let of_kind = of_kind.filter(|field| !is_renamed || field.name != "source");
     let builtin = [NAME, plain("metadata.namespace")].into_iter().chain(of_kind);
     let mut fields = builtin
-        .map(|(name, path, absent)| (rename(name), rename(path), absent))
+        .map(|Field { name, path, absent }| (rename(name), rename(path), absent))
         .chain(custom.map(|path| (path.clone(), path.clone(), "")));
     let (_, path, absent) =
         fields.find(|field| field.0 == name).ok_or_else(|| format!("field label not supported: {name}"))?;

@@ -128,13 +128,13 @@ impl Api {
             if open.make_room(MAX_CONNECTIONS) {
                 let has_token = Arc::new(AtomicBool::new(false));
                 let task =
-                    connections.spawn(self.clone().serve(stream, (settings.clone(), is_pod), Arc::clone(&has_token)));
+                    connections.spawn(self.clone().serve(stream, settings.clone(), is_pod, Arc::clone(&has_token)));
                 open.0.push_back((task, has_token));
             }
         }
     }
 
-    async fn serve(self, stream: TcpStream, (settings, is_pod): (Settings, bool), has_token: Arc<AtomicBool>) {
+    async fn serve(self, stream: TcpStream, settings: Settings, is_pod: bool, has_token: Arc<AtomicBool>) {
         let _ = stream.set_nodelay(true);
         let handshake = async {
             let started = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await.ok()?;

@@ -80,10 +80,16 @@ pub fn signed(world: &World, token: &str, now: Timestamp) -> Option<(Claims, Bin
     })
 }
 
+pub struct Verified {
+    pub account: Account,
+    pub claims: Claims,
+    pub binding: Binding,
+}
+
 /// The account of a valid token.
-pub fn verify(world: &World, token: &str, now: Timestamp) -> Option<(Account, Claims, Binding)> {
+pub fn verify(world: &World, token: &str, now: Timestamp) -> Option<Verified> {
     let (claims, binding) = signed(world, token, now)?;
-    Some((binding.account(world)?, claims, binding))
+    Some(Verified { account: binding.account(world)?, claims, binding })
 }
 
 /// Answers `POST …/serviceaccounts/NAME/token`.

@@ -56,7 +56,8 @@ impl Token {
 pub async fn create_token(
     control: &dyn ControlPlane,
     name: &str,
-    (role, stacks): (Role, Vec<String>),
+    role: Role,
+    stacks: Vec<String>,
     expires: Option<Timestamp>,
 ) -> Result<String, ControlError> {
     let is_fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';

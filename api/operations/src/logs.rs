@@ -75,11 +75,19 @@ impl Reader {
 
     /// The lines of present and future tasks of the service, as they arrive.
     fn follow(self, control: &dyn ControlPlane, service: ServiceId) -> Items {
-        let state = (Arc::new(self), SelectAll::<Items>::new(), control.started_tasks(service));
-        let next = |(reader, mut lines, mut started): (Arc<Self>, SelectAll<Items>, BoxStream<'static, TaskView>)| async {
+        struct Following {
+            reader: Arc<Reader>,
+            lines: SelectAll<Items>,
+            started: BoxStream<'static, TaskView>,
+        }
+
+        let state =
+            Following { reader: Arc::new(self), lines: SelectAll::new(), started: control.started_tasks(service) };
+        let next = |state: Following| async move {
+            let Following { reader, mut lines, mut started } = state;
             loop {
                 tokio::select! {
-                    Some(item) = lines.next() => return Some((item, (reader, lines, started))),
+                    Some(item) = lines.next() => return Some((item, Following { reader, lines, started })),
                     Some(task) = started.next() => {
                         let reader = Arc::clone(&reader);
                         // Requested inside the stream, so that a slow node does not delay the lines of others.

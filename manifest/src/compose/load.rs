@@ -185,7 +185,7 @@ impl<'a> Loader<'a> {
         let default = [directory.join(Environment::dotenv(self.options.own_environment.as_ref()))];
         for path in files.unwrap_or(&default) {
             let file = EnvFile { path, is_raw: false, named_at: SourceLocation::default() };
-            match file.read_in((self.options, self.disk), outer, &mut variables, self.problems) {
+            match file.read_in(self.options, self.disk, outer, &mut variables, self.problems) {
                 Ok(()) => {}
                 Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::NotFound => {}
                 // Like Compose, ignores a directory with this name.

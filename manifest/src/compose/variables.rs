@@ -39,7 +39,8 @@ impl EnvFile<'_> {
     /// The same for a project. Its `.env` has the stored variables as its last lines, and so need not exist.
     pub(super) fn read_in(
         &self,
-        (options, disk): (&Options, &dyn Disk),
+        options: &Options,
+        disk: &dyn Disk,
         outer: &Variables,
         into: &mut Variables,
         problems: &mut Problems,

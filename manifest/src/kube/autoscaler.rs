@@ -17,8 +17,8 @@ const REQUESTS: &str = "requests_in_flight";
 #[derive(Debug)]
 pub struct Autoscaler {
     pub meta: Meta,
-    /// The kind and the name of the workload.
-    target: (String, String),
+    workload_kind: String,
+    workload_name: String,
     labels: Labels,
 }
 
@@ -48,8 +48,9 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Option<Autoscal
     if let Err(why) = Autoscale::read(&labels) {
         problems.add(spec.location, why);
     }
-    let target = (word(target, "kind", problems), word(target, "name", problems));
-    (problems.count() == before).then_some(Autoscaler { meta, target, labels })
+    let workload_kind = word(target, "kind", problems);
+    let workload_name = word(target, "name", problems);
+    (problems.count() == before).then_some(Autoscaler { meta, workload_kind, workload_name, labels })
 }
 
 fn read_metric(node: &Node, problems: &mut Problems) -> Option<(&'static str, String)> {
@@ -95,14 +96,15 @@ fn read_behavior(node: &Node, problems: &mut Problems) -> Option<(&'static str, 
 
 impl Autoscaler {
     pub fn is_for(&self, workload: &Workload) -> bool {
-        let (kind, name) = &self.target;
-        (workload.kind.as_str(), &workload.meta.name, &workload.meta.namespace) == (kind, name, &self.meta.namespace)
+        workload.kind.as_str() == self.workload_kind
+            && workload.meta.name == self.workload_name
+            && workload.meta.namespace == self.meta.namespace
     }
 
     /// One that does not fit its workload is left out, so that the workload is not affected.
     pub fn apply(&self, spec: &mut ServiceSpec, problems: &mut Problems) {
         if Autoscale::of(spec).is_some() {
-            return problems.add(self.meta.location, format!("{} is autoscaled already", self.target.1));
+            return problems.add(self.meta.location, format!("{} is autoscaled already", self.workload_name));
         }
         let mut scaled = spec.clone();
         scaled.annotations.labels.extend(self.labels.clone());
@@ -115,6 +117,9 @@ impl Autoscaler {
     }
 
     pub fn report_missing(&self, problems: &mut Problems) {
-        problems.add_missing(self.meta.location, format!("there is no {} {} to scale", self.target.0, self.target.1));
+        problems.add_missing(
+            self.meta.location,
+            format!("there is no {} {} to scale", self.workload_kind, self.workload_name),
+        );
     }
 }

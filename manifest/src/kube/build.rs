@@ -33,15 +33,20 @@ const MAX_NAME_LENGTH: usize = 63;
 
 /// Converts all objects.
 pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
-    with_workloads(objects, stack, problems).0
+    with_workloads(objects, stack, problems).parts
 }
 
-/// Also returns what nodes know of the pods of each workload, the routes of each Ingress, and their owners.
-pub fn with_workloads(
-    objects: &Objects,
-    stack: &str,
-    problems: &mut Problems,
-) -> (Parts, Vec<PodsOfService>, Vec<(SourceLocation, IngressRoutes)>, Frontends) {
+pub struct Converted {
+    pub parts: Parts,
+    /// What nodes know of the pods of each workload.
+    pub workloads: Vec<PodsOfService>,
+    /// The routes of each Ingress.
+    pub routes: Vec<(SourceLocation, IngressRoutes)>,
+    pub frontends: Frontends,
+}
+
+/// Also returns the pods of the workloads, the routes, and their owners.
+pub fn with_workloads(objects: &Objects, stack: &str, problems: &mut Problems) -> Converted {
     objects.check_claims(stack, problems);
     let mut build = Build {
         routes: Routes::resolve(objects, stack, problems),
@@ -60,7 +65,7 @@ pub fn with_workloads(
     for workload in &objects.workloads {
         build.workload(workload, &mut selected, problems);
     }
-    super::caveats::warn(objects, (&build.parts.services, &build.pods), problems);
+    super::caveats::warn(objects, &build.parts.services, &build.pods, problems);
     for (index, service) in objects.services.iter().enumerate().filter(|(_, service)| service.external_name.is_empty())
     {
         if !selected.contains(&index) {
@@ -72,7 +77,7 @@ pub fn with_workloads(
     let Build { networks, uses, mut parts, pods, routes, frontends, .. } = build;
     parts.networks = networks.used.values().cloned().collect();
     parts.files = uses.files.into_values().collect();
-    (parts, pods, routes.into_stored(), frontends)
+    Converted { parts, workloads: pods, routes: routes.into_stored(), frontends }
 }
 
 /// The name of an object in the cluster. Names of other namespaces than the stack's own are prefixed with the
@@ -160,13 +165,13 @@ impl Build<'_> {
         let has_details = context.has_details();
         let is_cut_off = pod.host_network && !context.has_host_relay();
         let services = if has_details && is_cut_off { unreached(&services, meta, problems) } else { services };
-        let (mut endpoint, names) = endpoint_and_names(workload, &services, (&pod, has_details), problems);
+        let (mut endpoint, names) = endpoint_and_names(workload, &services, &pod, has_details, problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
         let routes = self.frontends(&name, &services, Some(&pod));
         if has_details && !is_cut_off {
             let kept = frontends::kept(self.objects, &name, &services);
             kept.iter().for_each(|service| self.frontends.add_ports(service, &name));
-            let ports = endpoint_and_names(workload, &kept, (&pod, true), problems).0.ports;
+            let ports = endpoint_and_names(workload, &kept, &pod, true, problems).0.ports;
             endpoint.ports.extend(ports.into_iter().filter(|port| port.mode == PublishMode::Ingress));
         }
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
@@ -342,7 +347,8 @@ fn is_behind(workload: &Workload, service: &Service, pod: &Pod) -> bool {
 fn endpoint_and_names(
     workload: &Workload,
     services: &[&Service],
-    (pod, has_details): (&Pod, bool),
+    pod: &Pod,
+    has_details: bool,
     problems: &mut Problems,
 ) -> (EndpointSpec, Names) {
     let mut names = Names::default();

@@ -26,7 +26,7 @@ struct Built<'a> {
 }
 
 /// `services` and `pods` follow the workloads.
-pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::Workload]), problems: &mut Problems) {
+pub fn warn(objects: &Objects, services: &[StackService], pods: &[namespace::Workload], problems: &mut Problems) {
     // A workload with the name of another one has no service.
     if services.len() != objects.workloads.len() {
         return;
@@ -116,6 +116,13 @@ fn may_have_raw_sockets(container: &ContainerSpec) -> bool {
     is_privileged || is_in(&container.cap_add) || !(is_non_root || is_in(&container.cap_drop))
 }
 
+/// A port of a pod that a Service publishes on the nodes.
+struct PublishedPort<'a> {
+    service: &'a Meta,
+    protocol: Protocol,
+    number: u16,
+}
+
 impl Built<'_> {
     /// Those that select its pods.
     fn policies(&self) -> impl Iterator<Item = &(Meta, Policy)> {
@@ -144,12 +151,16 @@ impl Built<'_> {
     }
 
     /// The ports of its pods that Services publish on the nodes.
-    fn published(&self) -> Vec<(&Meta, Protocol, u16)> {
+    fn published(&self) -> Vec<PublishedPort<'_>> {
         let mut found = Vec::new();
         for service in self.objects.services.iter().filter(|service| self.is_behind(service)) {
             for port in service.ports.iter().filter(|port| !service.published(port).is_empty()) {
                 let number = self.pods.port(&port.target, port.protocol);
-                found.extend(number.map(|number| (&service.meta, port.protocol, number)));
+                found.extend(number.map(|number| PublishedPort {
+                    service: &service.meta,
+                    protocol: port.protocol,
+                    number,
+                }));
             }
         }
         found
@@ -174,7 +185,7 @@ impl Built<'_> {
         if policies.is_empty() {
             return;
         }
-        for (service, protocol, number) in self.published() {
+        for PublishedPort { service, protocol, number } in self.published() {
             let mut rules = policies.iter().flat_map(|(_, policy)| policy.ingress.iter().flatten());
             if rules.any(|rule| self.is_open_to_all(rule, protocol, number)) {
                 continue;
@@ -196,7 +207,7 @@ impl Built<'_> {
         for route in self.spec.routes().iter().filter(|route| route.has_guard()) {
             let address = RouteAddress::from(route.clone());
             let Some(ingress) = self.objects.ingresses.iter().find(|one| one.serves(&address)) else { continue };
-            for (service, protocol, number) in self.published() {
+            for PublishedPort { service, protocol, number } in self.published() {
                 if protocol == Protocol::Tcp && number == route.port {
                     let text = format!(
                         "the published port of the Service {} bypasses the guard of {address}: use the type ClusterIP",

@@ -48,7 +48,8 @@ pub struct Read {
 
 pub fn read(
     documents: &[Rc<Node>],
-    (earlier, cluster): (&[Object], &ClusterContext),
+    earlier: &[Object],
+    cluster: &ClusterContext,
     scope: &Scope<'_>,
     problems: &mut Problems,
 ) -> Read {
@@ -57,7 +58,7 @@ pub fn read(
     let mut keys: BTreeSet<Key> = given.iter().map(|node| key_of(node)).collect();
     let is_of_others = |object: &&Object| !keys.contains(&object.key()) && !scope.covers(&object.file);
     let mut others: Vec<&Object> = earlier.iter().filter(is_of_others).collect();
-    let again = reread_secrets(&given, &others, (scope, cluster), problems);
+    let again = reread_secrets(&given, &others, scope, cluster, problems);
     keys.extend(again.iter().map(|node| key_of(node)));
     others.retain(|object| !keys.contains(&object.key()));
     given.extend(again);
@@ -66,7 +67,8 @@ pub fn read(
     let documents_of_others: Vec<Rc<Node>> =
         others.iter().map(|object| to_document(object, &mut pseudo, problems)).collect();
     let objects = objects_of(documents_of_others.iter().chain(&given), cluster, problems);
-    let (whole, pods, _, frontends) = build::with_workloads(&objects, scope.stack, problems);
+    let build::Converted { parts: whole, workloads: pods, frontends, .. } =
+        build::with_workloads(&objects, scope.stack, problems);
     let namespaces = cluster
         .has_pod_network()
         .then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods, frontends));
@@ -219,8 +221,16 @@ fn keep(given: &[Rc<Node>], others: &[&Object], whole: &Parts, scope: &Scope<'_>
     others.iter().map(|object| (*object).clone()).chain(given.iter().map(keep)).collect()
 }
 
-/// Secrets by (namespace, name, key) that services have in variables; without a key, all keys.
-type Shown = BTreeSet<(String, String, Option<String>)>;
+/// A Secret that a service has in variables.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ShownSecret {
+    namespace: String,
+    name: String,
+    /// `None` for all keys.
+    key: Option<String>,
+}
+
+type Shown = BTreeSet<ShownSecret>;
 
 fn shown_in_variables(documents: impl Iterator<Item = Value>) -> Shown {
     fn walk(value: &Value, namespace: &str, shown: &mut Shown) {
@@ -229,8 +239,12 @@ fn shown_in_variables(documents: impl Iterator<Item = Value>) -> Shown {
                 for (key, inner) in map {
                     let text = |key: &str| text_of(&inner[key]);
                     match (key.as_str(), text("name")) {
-                        ("secretKeyRef", Some(name)) => drop(shown.insert((namespace.to_owned(), name, text("key")))),
-                        ("secretRef", Some(name)) => drop(shown.insert((namespace.to_owned(), name, None))),
+                        ("secretKeyRef", Some(name)) => {
+                            shown.insert(ShownSecret { namespace: namespace.to_owned(), name, key: text("key") });
+                        }
+                        ("secretRef", Some(name)) => {
+                            shown.insert(ShownSecret { namespace: namespace.to_owned(), name, key: None });
+                        }
                         _ => walk(inner, namespace, shown),
                     }
                 }
@@ -253,7 +267,8 @@ fn remove_content(object: &mut Object, shown: &Shown, stack: &str) {
     let mut names = object.secrets();
     let is_login = is_login(object);
     let is_shown = |key: &str| {
-        [None, Some(key.to_owned())].iter().any(|k| shown.contains(&(namespace.clone(), name.clone(), k.clone())))
+        let has = |key| shown.contains(&ShownSecret { namespace: namespace.clone(), name: name.clone(), key });
+        has(None) || has(Some(key.to_owned()))
     };
     for part in ["data", "stringData"] {
         let Some(values) = object.document.get_mut(part).and_then(Value::as_object_mut) else { continue };
@@ -297,17 +312,18 @@ fn declared_secrets(
     let mut files = Vec::new();
     for node in given {
         let key = key_of(node);
-        if key.0 != "Secret" {
+        let (kind, namespace, object) = &key;
+        if kind != "Secret" {
             continue;
         }
-        let Some(data) = objects.data(FileKind::Secret, &key.1, &key.2) else { continue };
+        let Some(data) = objects.data(FileKind::Secret, namespace, object) else { continue };
         for name in names.get(&key).into_iter().flat_map(BTreeMap::keys) {
             let Some((content, location)) = data.values.get(name).filter(|(content, _)| !content.0.is_empty()) else {
                 continue;
             };
-            uses::check_size(FileKind::Secret, content, (&key.2, name), *location, problems);
+            uses::check_size(FileKind::Secret, content, object, name, *location, problems);
             let own = data.names.get(name).cloned();
-            let file = declared_file((FileKind::Secret, stack), (&key.1, &key.2, name), own, *location);
+            let file = declared_file(FileKind::Secret, stack, namespace, object, name, own, *location);
             files.push(DeclaredFile { content: Some(Content::clone(content)), ..file });
         }
     }
@@ -319,7 +335,8 @@ fn declared_secrets(
 fn reread_secrets(
     given: &[Rc<Node>],
     others: &[&Object],
-    (scope, cluster): (&Scope<'_>, &ClusterContext),
+    scope: &Scope<'_>,
+    cluster: &ClusterContext,
     problems: &mut Problems,
 ) -> Vec<Rc<Node>> {
     let documents: Vec<Value> = given.iter().map(|node| to_json(node)).collect();
@@ -339,7 +356,8 @@ fn reread_secrets(
     let mut found = Vec::new();
     for object in others {
         let key = object.key();
-        let is_wanted = key.0 == "Secret" && wanted.contains(&(key.1.clone(), key.2.clone()));
+        let (kind, namespace, name) = &key;
+        let is_wanted = kind == "Secret" && wanted.contains(&(namespace.clone(), name.clone()));
         if !is_wanted || object.file.is_empty() || (object.secrets().is_empty() && !is_login(object)) {
             continue;
         }
@@ -354,8 +372,7 @@ fn reread_secrets(
         parsed.iter().for_each(|document| flatten(document, &mut all));
         if let Some(node) = all.into_iter().find(|node| key_of(node) == key) {
             let text = format!(
-                "the Secret {} is read from this file again, because the cluster does not return its content",
-                key.2
+                "the Secret {name} is read from this file again, because the cluster does not return its content"
             );
             problems.warn(node.location, text);
             found.push(node);

@@ -61,9 +61,10 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
     for object in objects {
         let file = problems.file("", "");
         let is_job = object["kind"] == "Job";
-        found.read(&to_node(object, (file, is_job), &mut String::new(), &mut fields), &mut problems);
+        found.read(&to_node(object, file, is_job, &mut String::new(), &mut fields), &mut problems);
     }
-    let (mut parts, workloads, routes, frontends) = build::with_workloads(&found, stack, &mut problems);
+    let build::Converted { mut parts, workloads, routes, frontends } =
+        build::with_workloads(&found, stack, &mut problems);
     if found.known.has_pod_network() {
         super::ports::settle(&mut parts.services, &found.known);
     }
@@ -105,14 +106,14 @@ fn is_for_api(path: &str, key: &str, is_job: bool) -> bool {
 }
 
 /// A tree whose lines are numbers of fields.
-fn to_node(value: &Value, (file, is_job): (FileId, bool), path: &mut String, fields: &mut Vec<String>) -> Rc<Node> {
+fn to_node(value: &Value, file: FileId, is_job: bool, path: &mut String, fields: &mut Vec<String>) -> Rc<Node> {
     let location = SourceLocation { file, line: fields.len(), column: 1 };
     fields.push(path.clone());
     let length = path.len();
     let here = path.clone();
     let mut below = |step: &str, value: &Value| {
         path.push_str(step);
-        let node = to_node(value, (file, is_job), path, fields);
+        let node = to_node(value, file, is_job, path, fields);
         path.truncate(length);
         node
     };

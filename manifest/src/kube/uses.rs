@@ -36,16 +36,16 @@ impl Uses {
         context: &Context<'_>,
         problems: &mut Problems,
     ) {
-        let pod::File { kind, of: (object, key), location, .. } = file;
+        let pod::File { kind, object, key, location, .. } = file;
         let kind = *kind;
         let location = *location;
         if let Some(content) = &file.content
-            && !check_size(kind, content, (object, key), location, problems)
+            && !check_size(kind, content, object, key, location, problems)
         {
             return;
         }
-        let of = (context.owner.namespace.as_str(), object.as_str(), key.as_str());
-        let declared = declared_file((kind, context.stack), of, file.name.clone(), location);
+        let namespace = &context.owner.namespace;
+        let declared = declared_file(kind, context.stack, namespace, object, key, file.name.clone(), location);
         let name = declared.name.clone();
         self.files.entry((kind, name.clone())).or_insert_with(|| DeclaredFile {
             template_driver: file.is_template.then(|| "golang".to_owned()),
@@ -72,7 +72,8 @@ impl Uses {
 pub fn check_size(
     kind: FileKind,
     content: &Content,
-    (object, key): (&str, &str),
+    object: &str,
+    key: &str,
     location: SourceLocation,
     problems: &mut Problems,
 ) -> bool {
@@ -85,10 +86,13 @@ pub fn check_size(
     length < limit
 }
 
-/// The secret or config for a key of an object (namespace, name, key), without content.
+/// The secret or config for a key of an object, without content.
 pub fn declared_file(
-    (kind, stack): (FileKind, &str),
-    (namespace, object, key): (&str, &str, &str),
+    kind: FileKind,
+    stack: &str,
+    namespace: &str,
+    object: &str,
+    key: &str,
     name: Option<String>,
     location: SourceLocation,
 ) -> DeclaredFile {

@@ -163,7 +163,7 @@ async fn create_token(
         ))
         .into());
     }
-    let token = access::create_token(&*backend.control()?, &new.name, (new.role, new.stacks.clone()), expires).await?;
+    let token = access::create_token(&*backend.control()?, &new.name, new.role, new.stacks.clone(), expires).await?;
     Ok((StatusCode::CREATED, axum::Json(CreatedToken { token, stacks: new.stacks })).into_response())
 }
 

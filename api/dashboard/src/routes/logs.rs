@@ -38,7 +38,11 @@ pub struct LogsQuery {
 }
 
 /// Slot and node of a task, for display.
-type Origin = (String, String);
+#[derive(Clone, Default)]
+struct Origin {
+    slot: String,
+    node: String,
+}
 
 /// Milliseconds since 1970, slot, node, whether it is of standard error, text.
 type Line = (u64, String, String, bool, String);
@@ -82,13 +86,14 @@ pub async fn follow(
 }
 
 fn matches(line: &Line, wanted: &str) -> bool {
-    wanted.is_empty() || line.4.to_lowercase().contains(wanted)
+    let (.., text) = line;
+    wanted.is_empty() || text.to_lowercase().contains(wanted)
 }
 
 fn line(item: ServiceLogItem, names: &mut Names) -> Option<Line> {
     match item {
         ServiceLogItem::Line(line, origin) => {
-            let (slot, node) = names.of(&origin);
+            let Origin { slot, node } = names.of(&origin);
             let text = String::from_utf8_lossy(&line.bytes);
             let text: String = text.trim_end_matches(['\r', '\n']).chars().take(LINE).collect();
             Some((line.at_nanos / 1_000_000, slot, node, line.stream == OutputStream::Stderr, text))
@@ -114,7 +119,7 @@ impl Names {
             // It started after the stream.
             let node = found.node.and_then(|id| control.state().node(id));
             let node = node.map(|node| node.description.hostname.clone()).unwrap_or_default();
-            self.origins.insert(task.to_owned(), (found.slot.to_string(), node));
+            self.origins.insert(task.to_owned(), Origin { slot: found.slot.to_string(), node });
         }
         self.origins.get(task).cloned().unwrap_or_default()
     }
@@ -123,7 +128,7 @@ impl Names {
 fn origins(overview: &Overview) -> HashMap<String, Origin> {
     let name = |task: &skep_proto::model::Task| {
         let node = task.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
-        (task.id.to_string(), (task.slot.to_string(), node.unwrap_or_default()))
+        (task.id.to_string(), Origin { slot: task.slot.to_string(), node: node.unwrap_or_default() })
     };
     overview.tasks().map(name).collect()
 }

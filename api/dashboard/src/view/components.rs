@@ -156,13 +156,20 @@ pub fn diagram(points: &[LoadPoint], value: impl Fn(&LoadPoint) -> u64, full: u6
     }
 }
 
-/// The newest point in percent of the node's CPUs and memory; `None` before the first.
-pub fn load(cx: &Context<'_>, node: usize) -> Option<(u64, u64)> {
+/// In percent of the node's CPUs and memory.
+#[derive(Clone, Copy)]
+pub struct NodeLoad {
+    pub cpu: u64,
+    pub memory: u64,
+}
+
+/// The newest point; `None` before the first.
+pub fn load(cx: &Context<'_>, node: usize) -> Option<NodeLoad> {
     let node = &cx.overview().nodes[node].node;
     let last = cx.snapshot.loads.of_node(node.id).last()?;
     let percent = |part: u64, whole: i64| part * 100 / u64::try_from(whole).unwrap_or(0).max(1);
     let cpu = percent(u64::from(last.cpu) * 1_000_000, node.description.nano_cpus);
-    Some((cpu.min(100), percent(last.memory, node.description.memory).min(100)))
+    Some(NodeLoad { cpu: cpu.min(100), memory: percent(last.memory, node.description.memory).min(100) })
 }
 
 /// `0.5 CPUs, 256 MiB`; empty for nothing.

@@ -45,8 +45,9 @@ const PAGES: [(&str, &str); 7] = [
     ("/routes", "Routes"),
 ];
 
-/// A route is slow with this many recent requests, of which over a twentieth took more than these milliseconds.
-const SLOW: (u64, u64) = (20, 2500);
+/// A route is slow with this many recent requests, of which over a twentieth took more than [`SLOW_MILLIS`].
+const SLOW_REQUESTS: u64 = 20;
+const SLOW_MILLIS: u64 = 2500;
 
 /// Where the message about the last action is put, after the page was made for all.
 pub const NOTE: &str = "<!--note-->";
@@ -80,8 +81,9 @@ impl Context<'_> {
         }
         let is_own = |subject: &Subject| matches!(subject, Subject::Service(name) if name == service.name());
         let mut routes = self.snapshot.routes.iter().filter(|status| status.service == service.name());
-        let is_slow =
-            |recent: &Counts| recent.requests() >= SLOW.0 && recent.usual_latency().is_none_or(|ms| ms > SLOW.1);
+        let is_slow = |recent: &Counts| {
+            recent.requests() >= SLOW_REQUESTS && recent.usual_latency().is_none_or(|ms| ms > SLOW_MILLIS)
+        };
         if self.snapshot.findings.iter().any(|one| one.code == Code::RouteFailing && is_own(&one.subject)) {
             Condition::Failing
         } else if routes.any(|status| is_slow(&status.traffic.recent)) {

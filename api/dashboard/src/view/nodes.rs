@@ -41,19 +41,24 @@ pub fn page(cx: &Context<'_>, only: &str) -> Html {
         (piece("room", &html! { p #room .answer { (room(cx)) } }))
         div.wide { table.list.cards {
             thead { tr { th { "Node" } th { "Tasks" } th { "CPU, last hour" } th { "Memory, last hour" } th { "Reserved by tasks" } th {} } }
-            tbody #nodes { @for (i, slots) in slots_on(overview, &nodes) { (row(cx, i, &slots)) } }
+            tbody #nodes { @for on in slots_on(overview, &nodes) { (row(cx, on.node, &on.slots)) } }
         } }
         details.more { summary { "Add a node" } p { "Run this on a manager. It prints the command for the new host:" } (command("skep swarm join-token worker")) }
     }
 }
 
+struct NodeSlots<'a> {
+    node: usize,
+    slots: Vec<(Slot, &'a Task)>,
+}
+
 /// The slots whose tasks are on each of these nodes.
-fn slots_on<'a>(overview: &'a Overview, nodes: &[usize]) -> Vec<(usize, Vec<(Slot, &'a Task)>)> {
-    let mut found: Vec<_> = nodes.iter().map(|node| (*node, Vec::new())).collect();
+fn slots_on<'a>(overview: &'a Overview, nodes: &[usize]) -> Vec<NodeSlots<'a>> {
+    let mut found: Vec<_> = nodes.iter().map(|node| NodeSlots { node: *node, slots: Vec::new() }).collect();
     let places: HashMap<usize, usize> = nodes.iter().enumerate().map(|(place, node)| (*node, place)).collect();
     for (slot, task) in overview.services.iter().flat_map(ServiceOverview::slot_tasks) {
         if let Some(place) = slot.node.and_then(|node| places.get(&node)) {
-            found[*place].1.push((slot, task));
+            found[*place].slots.push((slot, task));
         }
     }
     found
@@ -123,11 +128,11 @@ fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
                 td { (hexagons(overview, here)) }
                 td.graph {
                     (diagram(points, |point| u64::from(point.cpu), positive(nano_cpus) / 4_000_000, "CPU"))
-                    small { @if let Some((cpu, _)) = now { (cpu) " % of " } (cpus(nano_cpus)) " CPUs" }
+                    small { @if let Some(now) = now { (now.cpu) " % of " } (cpus(nano_cpus)) " CPUs" }
                 }
                 td.graph {
                     (diagram(points, |point| point.memory, positive(memory) / 4, "Memory"))
-                    small { @if let Some((_, used)) = now { (used) " % of " } (bytes(positive(memory))) }
+                    small { @if let Some(now) = now { (now.memory) " % of " } (bytes(positive(memory))) }
                 }
                 td {
                     @if node.reserved == (0, 0) { span.quiet { "nothing" } } @else { (amounts(node.reserved.0, node.reserved.1)) }
@@ -140,9 +145,18 @@ fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
     )
 }
 
+/// A check that did not succeed, with all places that had the same result.
+struct Problem<'a> {
+    outcome: Outcome,
+    name: &'a str,
+    seen: &'a str,
+    advice: &'a str,
+    places: Vec<String>,
+}
+
 /// What `skep doctor` found. The same finding of several nodes is shown once.
 pub fn checks(answer: &Result<Diagnosis, String>) -> Html {
-    let mut found: Vec<(Outcome, &str, &str, &str, Vec<String>)> = Vec::new();
+    let mut found: Vec<Problem<'_>> = Vec::new();
     let checks = answer
         .iter()
         .flat_map(|diagnosis| &diagnosis.nodes)
@@ -150,21 +164,26 @@ pub fn checks(answer: &Result<Diagnosis, String>) -> Html {
     let total = checks.clone().count();
     for (node, check) in checks.filter(|(_, check)| check.outcome != Outcome::Ok) {
         let place = if check.peer.is_empty() { node.name.clone() } else { format!("{} → {}", node.name, check.peer) };
-        let is_same = |one: &&mut (Outcome, &str, &str, &str, Vec<String>)| {
-            (one.0, one.1, one.2) == (check.outcome, &*check.name, &*check.seen)
-        };
+        let is_same =
+            |one: &&mut Problem<'_>| one.outcome == check.outcome && one.name == check.name && one.seen == check.seen;
         match found.iter_mut().find(is_same) {
-            Some(one) => one.4.push(place),
-            None => found.push((check.outcome, &check.name, &check.seen, &check.advice, vec![place])),
+            Some(one) => one.places.push(place),
+            None => found.push(Problem {
+                outcome: check.outcome,
+                name: &check.name,
+                seen: &check.seen,
+                advice: &check.advice,
+                places: vec![place],
+            }),
         }
     }
-    found.sort_by_key(|one| std::cmp::Reverse(one.0));
+    found.sort_by_key(|one| std::cmp::Reverse(one.outcome));
     let problems = skep_proto::quantity::count(found.len(), "problem");
     html! {
         h1 { @if let Err(error) = answer { (error) } @else if found.is_empty() { "All " (total) " checks succeeded." } @else { (problems) " in " (total) " checks." } }
         p.quiet { "Every node checked itself and its connections to the others." }
         section #findings {
-            @for (outcome, name, seen, advice, places) in &found {
+            @for Problem { outcome, name, seen, advice, places } in &found {
                 article.finding {
                     h2 { i.cell.(if *outcome == Outcome::Failed { "bad" } else { "wait" }) {} " " (name) }
                     p { (seen) }

@@ -11,15 +11,18 @@ use skep_proto::model::finding::{Advice, Finding, Object, Subject};
 use skep_proto::model::role::Role;
 use skep_proto::quantity::{count, number};
 
-use super::{Context, bar, button, class, command, hexagons, load, when};
+use super::{Context, NodeLoad, bar, button, class, command, hexagons, load, when};
 use crate::live::piece;
 
 /// Nodes that have a column of their own.
 const COLUMNS: usize = 12;
-/// Services in the picture: of a small cluster, and of one with more nodes than columns.
-const SERVICES: (usize, usize) = (40, 12);
-/// Findings that are shown, and those of them that are open at first.
-const FINDINGS: (usize, usize) = (20, 3);
+/// Services in the picture of a small cluster.
+const SERVICES_IF_SMALL: usize = 40;
+/// Services in the picture of a cluster with more nodes than columns.
+const SERVICES_IF_LARGE: usize = 12;
+const SHOWN_FINDINGS: usize = 20;
+/// Findings that are open at first.
+const OPEN_FINDINGS: usize = 3;
 
 pub fn page(cx: &Context<'_>) -> Html {
     let overview = cx.overview();
@@ -27,9 +30,9 @@ pub fn page(cx: &Context<'_>) -> Html {
     let mut services: Vec<&ServiceOverview> = overview.services.iter().collect();
     services.sort_by_cached_key(|service| cx.condition(service).min(Condition::Running));
     let (problems, warnings): (Vec<_>, Vec<_>) =
-        found.iter().take(FINDINGS.0).partition(|one| one.outcome == Outcome::Failed);
+        found.iter().take(SHOWN_FINDINGS).partition(|one| one.outcome == Outcome::Failed);
     let is_large = overview.nodes.len() > COLUMNS;
-    let shown = if is_large { SERVICES.1 } else { SERVICES.0 };
+    let shown = if is_large { SERVICES_IF_LARGE } else { SERVICES_IF_SMALL };
     html! {
         (piece("summary", &html! {
             div #summary {
@@ -40,14 +43,14 @@ pub fn page(cx: &Context<'_>) -> Html {
         }))
         (piece("findings", &html! {
             div #findings {
-                @for (i, one) in problems.iter().enumerate() { (finding(cx, one, i < FINDINGS.1)) }
+                @for (i, one) in problems.iter().enumerate() { (finding(cx, one, i < OPEN_FINDINGS)) }
             }
         }))
         (super::stack::list::section(cx))
         (piece("warnings", &html! {
             div #warnings {
                 @for one in &warnings { (finding(cx, one, false)) }
-                @if found.len() > FINDINGS.0 { p { (number(found.len() - FINDINGS.0)) " more: " (command("skep doctor")) } }
+                @if found.len() > SHOWN_FINDINGS { p { (number(found.len() - SHOWN_FINDINGS)) " more: " (command("skep doctor")) } }
             }
         }))
         @if is_large { (all_nodes(cx)) }
@@ -138,7 +141,8 @@ pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Html {
                     @for advice in &one.advice {
                         li {
                             span { (advice.text) }
-                            @if let Some(action) = &advice.action { @if cx.may(Role::Operator) { (button("Run", action)) } }
+                            @let action = if cx.may(Role::Operator) { advice.action.as_ref() } else { None };
+                            @if let Some(action) = action { (button("Run", action)) }
                             @if logs.as_ref() == Some(advice) { a.button href={ (link(one)) "#logs" } { "Open" } }
                             @if !advice.command.is_empty() { (command(&advice.command)) }
                         }
@@ -180,13 +184,13 @@ fn grid(cx: &Context<'_>, services: &[&ServiceOverview]) -> Html {
 fn head(cx: &Context<'_>, column: &Column) -> Html {
     let nodes = &cx.overview().nodes;
     let is_lost = column.nodes.iter().all(|node| nodes[*node].is_lost());
-    let loads: Vec<(u64, u64)> = column.nodes.iter().filter_map(|node| load(cx, *node)).collect();
-    let mean = |of: fn(&(u64, u64)) -> u64| loads.iter().map(of).sum::<u64>() / (loads.len() as u64).max(1);
+    let loads: Vec<NodeLoad> = column.nodes.iter().filter_map(|node| load(cx, *node)).collect();
+    let mean = |of: fn(&NodeLoad) -> u64| loads.iter().map(of).sum::<u64>() / (loads.len() as u64).max(1);
     html! {
         th.node scope="col" {
             a.down[is_lost] href={ "/nodes#" (nodes[column.nodes[0]].name()) } { (column.name) }
-            (bar("CPU", mean(|load| load.0)))
-            (bar("Memory", mean(|load| load.1)))
+            (bar("CPU", mean(|load| load.cpu)))
+            (bar("Memory", mean(|load| load.memory)))
         }
     }
 }
@@ -247,7 +251,7 @@ fn all_nodes(cx: &Context<'_>) -> Html {
     let look = |i: usize| match (nodes[i].is_lost(), nodes[i].is_available()) {
         (true, _) => "bad",
         _ if nodes[i].is_silent() => "busy",
-        (false, true) if load(cx, i).is_some_and(|load| load.0 > 85) => "wait",
+        (false, true) if load(cx, i).is_some_and(|load| load.cpu > 85) => "wait",
         (false, true) => "run",
         (false, false) => "off",
     };

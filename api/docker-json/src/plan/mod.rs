@@ -83,7 +83,7 @@ impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut actions = Vec::new();
         for step in &self.0.steps {
-            let (action, kind, name, fields) = parts(step);
+            let StepParts { action, kind, name, fields } = parts(step);
             actions.push(action);
             let sign = match action {
                 "create" => '+',
@@ -106,7 +106,7 @@ impl fmt::Display for Shown<'_> {
                 drift.service
             )?;
             for field in &drift.fields {
-                let (is, should) = sides(field);
+                let Sides { old: is, new: should } = sides(field);
                 writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", word(field, true))))?;
             }
         }
@@ -152,7 +152,7 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -
             writeln!(f, "    {}", escaped(&line))?;
             continue;
         }
-        let (old, new) = sides(&field);
+        let Sides { old, new } = sides(&field);
         writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", word(&field, is_of_pod))))?;
     }
     Ok(())
@@ -161,7 +161,7 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -
 /// The name of the port, secret or config that the field belongs to, if that is added or removed as a whole. Its first
 /// field stands for all.
 fn whole_item(field: &Field, all: &[Field]) -> Option<(String, bool)> {
-    let (name, length, key) = words::item(&field.path)?;
+    let words::Item { name, length, key } = words::item(&field.path)?;
     let mut own = all.iter().filter(|other| other.path.starts_with(&field.path[..length]));
     let is_first = own.clone().next()?.path == field.path;
     own.any(|other| other.path[length..] == [key] && other.old.is_some() != other.new.is_some())
@@ -181,8 +181,13 @@ fn said(fields: &[Field]) -> impl Iterator<Item = &Field> {
         .filter(move |field| !(field.path[0] == "Storage" || (has_image && field.path == ["Labels", IMAGE_LABEL])))
 }
 
+struct Sides {
+    old: String,
+    new: String,
+}
+
 /// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
-fn sides(field: &Field) -> (String, String) {
+fn sides(field: &Field) -> Sides {
     let key = field.path.last().map_or("", String::as_str);
     let side = |value: Option<&Value>| match (value, value.and_then(Value::as_u64)) {
         (_, Some(nanos)) if DURATION_KEYS.contains(&key) => format_duration(Duration::from_nanos(nanos)),
@@ -194,7 +199,7 @@ fn sides(field: &Field) -> (String, String) {
         (Some(Value::String(text)), _) if text.contains("->") => format!("\"{text}\""),
         _ => value_shown(value),
     };
-    (side(field.old.as_ref()), side(field.new.as_ref()))
+    Sides { old: side(field.old.as_ref()), new: side(field.new.as_ref()) }
 }
 
 /// The target of the field's mount, and the rest of its path.
@@ -218,30 +223,45 @@ fn mount_line(fields: &[Field], target: &str) -> String {
     format!("mount {target}: {} -> {}", side(old), side(new))
 }
 
-/// (action, kind, name, changed fields).
-fn parts(step: &Step) -> (&'static str, &'static str, &str, Vec<Field>) {
+struct StepParts<'a> {
+    action: &'static str,
+    kind: &'static str,
+    name: &'a str,
+    /// The changed fields.
+    fields: Vec<Field>,
+}
+
+impl<'a> StepParts<'a> {
+    fn whole(action: &'static str, kind: &'static str, name: &'a str) -> Self {
+        Self { action, kind, name, fields: Vec::new() }
+    }
+}
+
+fn parts(step: &Step) -> StepParts<'_> {
     match step {
-        Step::MakeNetwork { name, .. } => ("create", "network", name, Vec::new()),
-        Step::MakeFile { kind, name, .. } => ("create", kind.word(), name, Vec::new()),
-        Step::SetNamespace { name, pods: None, .. } => ("remove", "namespace", name, Vec::new()),
+        Step::MakeNetwork { name, .. } => StepParts::whole("create", "network", name),
+        Step::MakeFile { kind, name, .. } => StepParts::whole("create", kind.word(), name),
+        Step::SetNamespace { name, pods: None, .. } => StepParts::whole("remove", "namespace", name),
         Step::SetNamespace { name, pods: Some(pods), present } => {
             let fields = namespaces::changes(&present.clone().unwrap_or_default(), pods);
-            (if present.is_none() { "create" } else { "change" }, "namespace", name, fields)
+            let action = if present.is_none() { "create" } else { "change" };
+            StepParts { action, kind: "namespace", name, fields }
         }
-        Step::MakeService { name, .. } => ("create", "service", name, Vec::new()),
+        Step::MakeService { name, .. } => StepParts::whole("create", "service", name),
         Step::ChangeService { name, difference, .. } => {
-            ("change", "service", name, fields::between(&difference.old, &difference.new))
+            let fields = fields::between(&difference.old, &difference.new);
+            StepParts { action: "change", kind: "service", name, fields }
         }
-        Step::RemoveService { name, .. } => ("remove", "service", name, Vec::new()),
-        Step::RemoveNetwork { name, .. } => ("remove", "network", name, Vec::new()),
-        Step::RemoveFile { kind, name, .. } => ("remove", kind.word(), name, Vec::new()),
+        Step::RemoveService { name, .. } => StepParts::whole("remove", "service", name),
+        Step::RemoveNetwork { name, .. } => StepParts::whole("remove", "network", name),
+        Step::RemoveFile { kind, name, .. } => StepParts::whole("remove", kind.word(), name),
     }
 }
 
 impl Shown<'_> {
     pub fn report(&self) -> Report {
         let change = |step: &Step| {
-            let (action, kind, name, fields) = parts(step);
+            let StepParts { action, kind, name, fields } = parts(step);
             let (fields, nodes) = match step {
                 Step::MakeService { spec, nodes, .. } => (new_service::fields(spec), Some(nodes.clone())),
                 _ => (fields.iter().map(hidden).collect(), None),
@@ -261,7 +281,7 @@ impl Shown<'_> {
     /// The services that it creates, changes and removes, for the history. It has no values.
     pub fn outline(&self) -> String {
         let of_step = |step: &Step| {
-            let (action, "service", name, fields) = parts(step) else { return None };
+            let StepParts { action, kind: "service", name, fields } = parts(step) else { return None };
             let name = name.strip_prefix(&self.0.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
             let fields = said(&fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
             let fields: Vec<_> = fields.map(|field| word(field, is_of_pod(step))).into_iter().collect();
@@ -293,7 +313,7 @@ mod tests {
     fn durations_mounts_and_routes_are_readable() {
         let line = |path: &str, old: Value, new: Value| {
             let field = Field { path: path.split(' ').map(str::to_owned).collect(), old: Some(old), new: Some(new) };
-            let (old, new) = sides(&field);
+            let Sides { old, new } = sides(&field);
             format!("{}: {old} -> {new}", word(&field, false))
         };
         assert_eq!(line("UpdateConfig Delay", 0.into(), 300_000_000_000_u64.into()), "update_config.delay: 0s -> 5m");

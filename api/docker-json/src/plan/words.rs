@@ -32,7 +32,7 @@ const MAPPINGS: [&str; 5] = ["Networks", "Options", "StorageOpt", "Sysctls", "Ul
 /// `command` is the entry point in a pod and the arguments in a Compose file, so the fields of a service that may be a
 /// pod keep the names of Docker's API.
 pub(super) fn word(field: &Field, may_be_pod: bool) -> String {
-    if let Some((name, length, key)) = item(&field.path) {
+    if let Some(Item { name, length, key }) = item(&field.path) {
         let rest: Vec<_> = field.path[length..].iter().filter(|part| *part != "File" && *part != key).collect();
         return rest.into_iter().fold(name, |name, part| match part.as_str() {
             "Mode" | "UID" | "GID" => format!("{name}, {}", part.to_lowercase()),
@@ -57,12 +57,26 @@ pub(super) fn word(field: &Field, may_be_pod: bool) -> String {
     words.into_iter().collect::<Vec<_>>().join(".")
 }
 
-/// The port, secret or config that a field belongs to: its name, the length of its path, and a field that each has.
-pub(super) fn item(path: &[String]) -> Option<(String, usize, &'static str)> {
+pub(super) struct Item {
+    pub name: String,
+    /// The length of its path.
+    pub length: usize,
+    /// A field that each item of its kind has.
+    pub key: &'static str,
+}
+
+/// The port, secret or config that a field belongs to.
+pub(super) fn item(path: &[String]) -> Option<Item> {
     match path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["EndpointSpec", "Ports", port, _, ..] => Some((format!("port {}", port.trim_prefix("0:")), 3, "TargetPort")),
-        ["TaskTemplate", "ContainerSpec", "Secrets", name, _, ..] => Some((format!("secret {name}"), 4, "SecretName")),
-        ["TaskTemplate", "ContainerSpec", "Configs", name, _, ..] => Some((format!("config {name}"), 4, "ConfigName")),
+        ["EndpointSpec", "Ports", port, _, ..] => {
+            Some(Item { name: format!("port {}", port.trim_prefix("0:")), length: 3, key: "TargetPort" })
+        }
+        ["TaskTemplate", "ContainerSpec", "Secrets", name, _, ..] => {
+            Some(Item { name: format!("secret {name}"), length: 4, key: "SecretName" })
+        }
+        ["TaskTemplate", "ContainerSpec", "Configs", name, _, ..] => {
+            Some(Item { name: format!("config {name}"), length: 4, key: "ConfigName" })
+        }
         _ => None,
     }
 }

@@ -140,9 +140,13 @@ pub fn show(spec: &ContainerSpec) -> json::ContainerSpec {
 }
 
 /// Prefix and name of a health check in error messages.
-pub type HealthcheckWords = (&'static str, &'static str);
-const SERVICE_WORDS: HealthcheckWords = ("ContainerSpec: ", "HealthConfig");
-pub const CONTAINER_WORDS: HealthcheckWords = ("", "Healthcheck");
+pub struct HealthcheckWords {
+    prefix: &'static str,
+    name: &'static str,
+}
+
+const SERVICE_WORDS: HealthcheckWords = HealthcheckWords { prefix: "ContainerSpec: ", name: "HealthConfig" };
+pub const CONTAINER_WORDS: HealthcheckWords = HealthcheckWords { prefix: "", name: "Healthcheck" };
 
 /// Reads a health check by Docker's rules.
 ///
@@ -150,7 +154,7 @@ pub const CONTAINER_WORDS: HealthcheckWords = ("", "Healthcheck");
 /// 400 for invalid durations and counts.
 pub fn read_healthcheck(
     check: json::Healthcheck,
-    (prefix, name): &HealthcheckWords,
+    HealthcheckWords { prefix, name }: &HealthcheckWords,
 ) -> Result<Healthcheck, RequestError> {
     let json::Healthcheck { test, interval, timeout, start_period, start_interval, retries } = check;
     for (what, value) in

@@ -67,7 +67,8 @@ fn layer_size(options: &BTreeMap<String, String>) -> Result<u64, RequestError> {
 }
 
 /// dockerd also hides a sensor of each CPU on some machines.
-const THERMAL: (&str, &str) = ("/sys/devices/system/cpu/cpu", "/thermal_throttle");
+const THERMAL_PREFIX: &str = "/sys/devices/system/cpu/cpu";
+const THERMAL_SUFFIX: &str = "/thermal_throttle";
 
 /// The paths of a list; `None` for the default ones, which inspections contain. An empty list closes nothing, which is
 /// how clients send `--security-opt systempaths=unconfined`.
@@ -76,7 +77,7 @@ fn paths(key: &str, given: Option<&Vec<String>>, defaults: &[&str]) -> Result<Op
     if let Some(wrong) = given.iter().find(|path| !path.starts_with('/') || path.contains('\0')) {
         return Err(RequestError::bad_request(format!("invalid path in {key}: {wrong:?} is not absolute")));
     }
-    let is_thermal = |path: &str| path.strip_prefix(THERMAL.0).is_some_and(|rest| rest.ends_with(THERMAL.1));
+    let is_thermal = |path: &str| path.strip_prefix(THERMAL_PREFIX).is_some_and(|rest| rest.ends_with(THERMAL_SUFFIX));
     let of_all = given.iter().filter(|path| !is_thermal(path)).collect::<Vec<_>>();
     let is_default = of_all.len() == defaults.len() && defaults.iter().all(|path| of_all.iter().any(|one| one == path));
     Ok((!is_default).then(|| given.clone()))

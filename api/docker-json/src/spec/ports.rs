@@ -54,8 +54,8 @@ pub(super) fn bindings(
                     Some(text.parse().map_err(|_| RequestError::bad_request(format!("invalid IP address: {text}")))?)
                 }
             };
-            let (host_port, host_port_last) = match host_port.as_str() {
-                "" | "0" => (None, None),
+            let HostPorts { first: host_port, last: host_port_last } = match host_port.as_str() {
+                "" | "0" => HostPorts { first: None, last: None },
                 text => host_ports(text)?,
             };
             bindings.push(PortBinding { protocol, container_port, host_ip, host_port, host_port_last });
@@ -79,19 +79,24 @@ pub fn publish(declared: &[(Protocol, u16)], ports: &mut Vec<PortBinding>) {
     ports.extend(missing.map(|(protocol, port)| on_any_host_port(*protocol, *port)));
 }
 
+struct HostPorts {
+    first: Option<u16>,
+    last: Option<u16>,
+}
+
 /// Parses `8080`, or a range `8000-8010` from which the node chooses a port.
-fn host_ports(text: &str) -> Result<(Option<u16>, Option<u16>), RequestError> {
+fn host_ports(text: &str) -> Result<HostPorts, RequestError> {
     let wrong = || RequestError::bad_request(format!("invalid port specification: \"{text}\""));
     let number = |text: &str| text.parse().ok().filter(|number: &u16| *number != 0).ok_or_else(wrong);
     match text.split_once('-') {
-        None => Ok((Some(number(text)?), None)),
+        None => Ok(HostPorts { first: Some(number(text)?), last: None }),
         Some((first, last)) => {
             let first = number(first)?;
             let last = number(last)?;
             if first > last {
                 return Err(wrong());
             }
-            Ok((Some(first), Some(last).filter(|last| *last != first)))
+            Ok(HostPorts { first: Some(first), last: (last != first).then_some(last) })
         }
     }
 }

@@ -41,7 +41,8 @@ fn forbidden(what: &str) -> ApiError {
 pub async fn answer(
     api: Router,
     control: &dyn ControlPlane,
-    (token, limit): (&str, StackLimit),
+    token: &str,
+    limit: StackLimit,
     mut request: Request,
 ) -> Result<Response, ApiError> {
     let uri = request.uri().clone();

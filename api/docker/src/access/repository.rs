@@ -21,14 +21,15 @@ pub fn for_repository(api: Router, backend: Backend, stack: &str, is_admin: bool
         let api = api.clone();
         let backend = backend.clone();
         let stack = stack.clone();
-        async move { answer(api, &backend, (stack, is_admin), request).await.into_response() }
+        async move { answer(api, &backend, stack, is_admin, request).await.into_response() }
     })
 }
 
 async fn answer(
     api: Router,
     backend: &Backend,
-    (stack, is_admin): (String, bool),
+    stack: String,
+    is_admin: bool,
     mut request: Request,
 ) -> Result<Response, ApiError> {
     let control = backend.control()?;
@@ -38,5 +39,5 @@ async fn answer(
     }
     let limit = StackLimit::of_repository(&stack, &*control.state());
     // No token has a colon in its name, so none shares the caches of these builds.
-    limited::answer(api, &*control, (&format!("{AUTHOR}:{stack}"), limit), request).await
+    limited::answer(api, &*control, &format!("{AUTHOR}:{stack}"), limit, request).await
 }

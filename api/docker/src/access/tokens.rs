@@ -30,7 +30,8 @@ const UNVERSIONED: &str = "_ping skep auth build commit configs containers distr
 pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
     let viewers = read_only(api.clone());
     Router::new().fallback(move |request: Request| {
-        let routers = (api.clone(), viewers.clone());
+        let api = api.clone();
+        let viewers = viewers.clone();
         let backend = backend.clone();
         let pages = pages.clone();
         async move {
@@ -41,18 +42,14 @@ pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
             }
             // A webhook's request is signed instead.
             if path.starts_with(HOOKS) && request.method() == http::Method::POST {
-                return routers.0.oneshot(request).await.into_response();
+                return api.oneshot(request).await.into_response();
             }
-            answer(routers, &backend, request).await.into_response()
+            answer(api, viewers, &backend, request).await.into_response()
         }
     })
 }
 
-async fn answer(
-    (api, viewers): (Router, Router),
-    backend: &Backend,
-    mut request: Request,
-) -> Result<Response, ApiError> {
+async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Request) -> Result<Response, ApiError> {
     let refusal = || ApiError::unauthorized(NO_TOKEN);
     let header = request.headers_mut().remove(AUTHORIZATION);
     let text = header.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
@@ -78,7 +75,7 @@ async fn answer(
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
             let limit = StackLimit::of_token(token.stacks).with_previews(&*control.state());
-            limited::answer(api, &*control, (&token.name, limit), request).await?
+            limited::answer(api, &*control, &token.name, limit, request).await?
         }
         Role::Admin => api.oneshot(request).await.into_response(),
         Role::Operator | Role::Viewer => viewers.oneshot(request).await.into_response(),

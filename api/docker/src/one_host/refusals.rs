@@ -113,7 +113,7 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
         return next.run(request).await;
     };
     let found = find(&*control.state(), id);
-    let Some((project, service, task)) = found else { return next.run(request).await };
+    let Some(StackContainer { stack: project, service, task }) = found else { return next.run(request).await };
     app.compose.note_request(&project, request.extensions().get(), false);
     let has_ended = task.status.state.is_terminal();
     let answer = match (change, service.spec.task.restarts_in_place) {
@@ -143,8 +143,13 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
     }
 }
 
-/// The stack, the service and the task of a container.
-fn find(state: &dyn ClusterState, container: &str) -> Option<(String, Arc<Service>, Task)> {
+struct StackContainer {
+    stack: String,
+    service: Arc<Service>,
+    task: Task,
+}
+
+fn find(state: &dyn ClusterState, container: &str) -> Option<StackContainer> {
     state.services().into_iter().find_map(|service| {
         let labels = &service.spec.annotations.labels;
         if labels.contains_key(OBJECT_LABEL) {
@@ -153,7 +158,7 @@ fn find(state: &dyn ClusterState, container: &str) -> Option<(String, Arc<Servic
         let stack = labels.get(STACK_LABEL)?.clone();
         let mut tasks = applied::tasks(state, &service).into_iter();
         let task = tasks.find(|task| ContainerId::of_task(task.id, 0).to_string() == container)?;
-        Some((stack, service, task))
+        Some(StackContainer { stack, service, task })
     })
 }
 

@@ -218,7 +218,7 @@ async fn find(app: &App, name: &str) -> Result<Container, ApiError> {
 /// the node can run a platform is up to its kernel (binfmt_misc).
 async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), ApiError> {
     let Ok(found) = app.engine().image(image).await else { return Ok(()) };
-    let (os, architecture) = normalized(platform);
+    let WantedPlatform { os, architecture } = normalized(platform);
     if os.is_none_or(|os| os == found.os) && architecture.is_none_or(|wanted| wanted == found.architecture) {
         return Ok(());
     }
@@ -228,14 +228,20 @@ async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), Ap
     )))
 }
 
+#[derive(Debug, PartialEq)]
+struct WantedPlatform<'a> {
+    os: Option<&'a str>,
+    architecture: Option<&'a str>,
+}
+
 /// Splits `linux/x86_64`, `amd64` or `linux` into operating system and architecture, in Go's names (containerd
 /// `platforms`).
-fn normalized(platform: &str) -> (Option<&str>, Option<&str>) {
+fn normalized(platform: &str) -> WantedPlatform<'_> {
     match platform.split('/').collect::<Vec<_>>()[..] {
-        [os @ ("linux" | "windows" | "darwin" | "freebsd")] => (Some(os), None),
-        [word] => (None, Some(go_architecture(word))),
-        [os, word, ..] => (Some(os), Some(go_architecture(word))),
-        [] => (None, None),
+        [os @ ("linux" | "windows" | "darwin" | "freebsd")] => WantedPlatform { os: Some(os), architecture: None },
+        [word] => WantedPlatform { os: None, architecture: Some(go_architecture(word)) },
+        [os, word, ..] => WantedPlatform { os: Some(os), architecture: Some(go_architecture(word)) },
+        [] => WantedPlatform { os: None, architecture: None },
     }
 }
 
@@ -245,9 +251,10 @@ mod tests {
 
     #[test]
     fn platforms_are_written_in_many_ways() {
-        assert_eq!(normalized("linux/x86_64"), (Some("linux"), Some("amd64")));
-        assert_eq!(normalized("linux/arm64/v8"), (Some("linux"), Some("arm64")));
-        assert_eq!(normalized("aarch64"), (None, Some("arm64")));
-        assert_eq!(normalized("linux"), (Some("linux"), None));
+        let wanted = |os, architecture| WantedPlatform { os, architecture };
+        assert_eq!(normalized("linux/x86_64"), wanted(Some("linux"), Some("amd64")));
+        assert_eq!(normalized("linux/arm64/v8"), wanted(Some("linux"), Some("arm64")));
+        assert_eq!(normalized("aarch64"), wanted(None, Some("arm64")));
+        assert_eq!(normalized("linux"), wanted(Some("linux"), None));
     }
 }

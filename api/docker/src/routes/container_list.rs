@@ -59,7 +59,8 @@ pub(crate) async fn list(
     State(app): State<App>,
     version: ApiVersion,
     socket: Option<Extension<OneHost>>,
-    (headers, peer): (http::HeaderMap, Option<Extension<Peer>>),
+    headers: http::HeaderMap,
+    peer: Option<Extension<Peer>>,
     RawQuery(text): RawQuery,
     Query(query): Query<ListQuery>,
 ) -> Result<axum::Json<Vec<json::ContainerSummary>>, ApiError> {

@@ -76,7 +76,7 @@ async fn create(
     // The answer has no field for a warning. Compose gets one with its containers, so that a file can serve both it and
     // `skep apply`.
     if !body.labels.contains_key(PROJECT_LABEL)
-        && let Some(text) = why_unprotected(&app, &body.name, &body.labels, (&body.driver, &body.driver_opts))
+        && let Some(text) = why_unprotected(&app, &body.name, &body.labels, &body.driver, &body.driver_opts)
     {
         return Err(ApiError::bad_request(text));
     }
@@ -93,7 +93,7 @@ async fn create(
 }
 
 /// Why a volume will not get the backups or standbys that its labels ask for.
-fn why_unprotected(app: &App, name: &str, labels: &Labels, (driver, options): (&str, &Labels)) -> Option<String> {
+fn why_unprotected(app: &App, name: &str, labels: &Labels, driver: &str, options: &Labels) -> Option<String> {
     if let Some(mistake) = labels.keys().find_map(|key| mistakes::of_plain_volume(name, key)) {
         return Some(mistake);
     }
@@ -116,7 +116,7 @@ pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> 
         for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Volume) {
             // One that does not exist yet gets the labels of its mount, which have their own warnings.
             let Ok(volume) = app.engine().volume(&mount.source).await else { continue };
-            warnings.extend(why_unprotected(app, &volume.name, &volume.labels, (&volume.driver, &volume.options)));
+            warnings.extend(why_unprotected(app, &volume.name, &volume.labels, &volume.driver, &volume.options));
         }
     }
     warnings

@@ -60,8 +60,7 @@ pub(crate) struct Deliveries(Arc<Mutex<VecDeque<Delivery>>>);
 struct Delivery {
     /// The exec session or container, as the client names it.
     id: String,
-    /// The two parts of [`RELAY`].
-    relay: Option<(String, String)>,
+    relay: Option<Relay>,
     outcome: watch::Receiver<Outcome>,
 }
 
@@ -89,9 +88,16 @@ pub(crate) async fn check(State(deliveries): State<Deliveries>, request: Request
     }
 }
 
-fn relay_of(request: &Request) -> Option<(String, String)> {
+/// The two parts of [`RELAY`].
+#[derive(Clone)]
+struct Relay {
+    node: String,
+    start: String,
+}
+
+fn relay_of(request: &Request) -> Option<Relay> {
     let (node, start) = request.headers().get(RELAY)?.to_str().ok()?.split_once('/')?;
-    Some((node.to_owned(), start.to_owned()))
+    Some(Relay { node: node.to_owned(), start: start.to_owned() })
 }
 
 impl Deliveries {
@@ -131,10 +137,10 @@ impl Deliveries {
 
 impl Delivery {
     /// Why the client lacks output. `relay` is the manager through which it asks now.
-    fn loss(&self, is_cli: bool, relay: Option<(String, String)>) -> Option<String> {
+    fn loss(&self, is_cli: bool, relay: Option<Relay>) -> Option<String> {
         // A manager that has restarted may have had the end of the stream in its buffers.
         let relays = self.relay.as_ref().zip(relay);
-        let has_restarted = relays.is_some_and(|(then, now)| then.0 == now.0 && then.1 != now.1);
+        let has_restarted = relays.is_some_and(|(then, now)| then.node == now.node && then.start != now.start);
         match &*self.outcome.borrow() {
             Outcome::Broken(reason) => Some(reason.clone()),
             Outcome::Complete if !has_restarted => None,

@@ -17,7 +17,8 @@ use crate::view::{World, meta};
 /// Returns the token, and a warning.
 pub async fn create(
     control: &dyn ControlPlane,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
     role: Role,
     expires: Timestamp,
 ) -> Result<(String, Option<String>), ControlError> {

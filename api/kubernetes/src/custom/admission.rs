@@ -37,8 +37,14 @@ pub fn check(world: &World, old: Option<&Value>, object: &Value, causes: &mut Ca
     match (spec.conversion.strategy.as_str(), &spec.conversion.webhook) {
         ("None", _) => {}
         ("Webhook", Some(hook)) => {
-            let versions = ("conversionReviewVersions", &hook.conversion_review_versions[..]);
-            crate::webhook::check::client("spec.conversion.webhook", &hook.client_config, versions, causes);
+            let versions = &hook.conversion_review_versions;
+            crate::webhook::check::client(
+                "spec.conversion.webhook",
+                &hook.client_config,
+                "conversionReviewVersions",
+                versions,
+                causes,
+            );
         }
         ("Webhook", None) => causes.required("spec.conversion.webhook"),
         (other, _) => {

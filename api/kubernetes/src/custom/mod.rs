@@ -58,7 +58,7 @@ pub struct Definitions(Mutex<Read>);
 type Read = HashMap<DocumentId, (Version, Option<Arc<Definition>>)>;
 
 impl Definitions {
-    pub fn find(&self, world: &World, (group, version, plural): (&str, &str, &str)) -> Option<Kind> {
+    pub fn find(&self, world: &World, group: &str, version: &str, plural: &str) -> Option<Kind> {
         let document = world.document(known(DEFINITION), "", &format!("{plural}.{group}"))?;
         self.kinds(&document).into_iter().find(|kind| (kind.version(), kind.plural()) == (version, plural))
     }

@@ -72,18 +72,29 @@ pub fn check(schema: &Schema, object: &Value, old: Option<&Value>, causes: &mut 
     warnings
 }
 
-/// The errors of the rules of one schema, each with its position and field.
-pub fn compile(rules: &[Rule]) -> Vec<(usize, &'static str, String)> {
+pub struct RuleError {
+    /// The position of the rule.
+    pub at: usize,
+    pub field: &'static str,
+    pub error: String,
+}
+
+/// The errors of the rules of one schema.
+pub fn compile(rules: &[Rule]) -> Vec<RuleError> {
     let errors = || {
         let of_rule = |(at, rule): (usize, &Rule)| {
             let message =
-                (!rule.message_expression.is_empty()).then(|| program(&rule.message_expression).err()).flatten();
+                if rule.message_expression.is_empty() { None } else { program(&rule.message_expression).err() };
             [("rule", rule.program().err().cloned()), ("messageExpression", message)]
-                .map(|(field, error)| Some((at, field, error?)))
+                .map(|(field, error)| Some(RuleError { at, field, error: error? }))
         };
         rules.iter().enumerate().flat_map(of_rule).flatten().collect()
     };
-    if rules.is_empty() { Vec::new() } else { on_large_stack(errors).unwrap_or_else(|error| vec![(0, "rule", error)]) }
+    if rules.is_empty() {
+        Vec::new()
+    } else {
+        on_large_stack(errors).unwrap_or_else(|error| vec![RuleError { at: 0, field: "rule", error }])
+    }
 }
 
 /// Whether one of a webhook's `matchConditions` can be evaluated.

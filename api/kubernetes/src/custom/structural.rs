@@ -50,7 +50,7 @@ impl Walk<'_> {
         for (field, text) in shape_problems(schema, written).into_iter().chain(list_problems(schema)) {
             self.causes.add(format_args!("{path}.{field}"), text);
         }
-        for (at, field, error) in rules::compile(&schema.rules) {
+        for rules::RuleError { at, field, error } in rules::compile(&schema.rules) {
             self.causes.add(
                 format_args!("{path}.x-kubernetes-validations[{at}].{field}"),
                 format_args!("Invalid value: {error}"),

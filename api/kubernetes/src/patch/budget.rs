@@ -27,18 +27,23 @@ impl Budget {
     }
 }
 
-/// The bytes of a value in memory, roughly, and its depth.
-pub fn measure(value: &Value) -> (usize, usize) {
-    let add = |(bytes, depth): (usize, usize), (key, value): (usize, &Value)| {
-        let (more, below) = measure(value);
-        (bytes + key + more, depth.max(below + 1))
+#[derive(Default)]
+pub struct Size {
+    /// In memory, roughly.
+    pub bytes: usize,
+    pub depth: usize,
+}
+
+pub fn measure(value: &Value) -> Size {
+    let empty = Size { bytes: VALUE_BYTES, depth: 1 };
+    let add = |sum: Size, key_bytes: usize, value: &Value| {
+        let inner = measure(value);
+        Size { bytes: sum.bytes + key_bytes + inner.bytes, depth: sum.depth.max(inner.depth + 1) }
     };
     match value {
-        Value::String(text) => (VALUE_BYTES + text.len(), 0),
-        Value::Array(items) => items.iter().map(|item| (0, item)).fold((VALUE_BYTES, 1), add),
-        Value::Object(map) => {
-            map.iter().map(|(key, value)| (VALUE_BYTES + key.len(), value)).fold((VALUE_BYTES, 1), add)
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => (VALUE_BYTES, 0),
+        Value::String(text) => Size { bytes: VALUE_BYTES + text.len(), depth: 0 },
+        Value::Array(items) => items.iter().fold(empty, |sum, item| add(sum, 0, item)),
+        Value::Object(map) => map.iter().fold(empty, |sum, (key, value)| add(sum, VALUE_BYTES + key.len(), value)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Size { bytes: VALUE_BYTES, depth: 0 },
     }
 }

@@ -4,7 +4,7 @@ use json_patch::{Patch, PatchOperation};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::budget::{Budget, MAX_DEPTH, measure};
+use super::budget::{Budget, MAX_DEPTH, Size, measure};
 use crate::refusal::Refusal;
 
 /// The limits of the Kubernetes API server.
@@ -30,7 +30,7 @@ pub fn json(object: &mut Value, patch: &Value) -> Result<(), Refusal> {
             PatchOperation::Remove(_) | PatchOperation::Test(_) => (None, None),
         };
         let path = operation.path().as_str();
-        let (bytes, depth) = value.map(measure).unwrap_or_default();
+        let Size { bytes, depth } = value.map(measure).unwrap_or_default();
         // An insertion or removal shifts the rest of its list.
         let list = |path: &str| object.pointer(path.rsplit_once('/')?.0)?.as_array().map(Vec::len);
         budget.spend(bytes + from.into_iter().chain([path]).filter_map(list).sum::<usize>())?;

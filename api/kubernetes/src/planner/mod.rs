@@ -155,7 +155,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
             add(record.name(), 0, world.contents(record.name()).len() as u64);
         }
     }
-    for (namespace, task, labels) in network::relabelled(world, None) {
+    for network::RelabelledPod { namespace, task, labels } in network::relabelled(world, None) {
         add(&namespace, task.id.0, digest(&labels));
     }
     for (namespace, fingerprint) in stack::fingerprints(world) {

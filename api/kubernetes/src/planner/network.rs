@@ -55,7 +55,7 @@ impl Plan {
             }
         }
         self.add_applied(inputs, subnet, &mut namespace);
-        for (_, task, labels) in relabelled(inputs.world, Some(inputs.namespace)) {
+        for RelabelledPod { task, labels, .. } in relabelled(inputs.world, Some(inputs.namespace)) {
             let workload = namespace.workloads.iter_mut().find(|workload| workload.service == task.service_name);
             workload.map(|workload| workload.relabelled.insert(task.id.to_string(), labels));
         }
@@ -113,13 +113,20 @@ fn keep_shown_ports(world: &World, document: &Document, object: &mut Value) {
     }
 }
 
-/// The namespace, the present task and the labels of each pod that has a record.
-pub fn relabelled(world: &World, namespace: Option<&str>) -> Vec<(String, Task, Labels)> {
+pub struct RelabelledPod {
+    pub namespace: String,
+    /// Its present task.
+    pub task: Task,
+    pub labels: Labels,
+}
+
+/// Each pod that has a record.
+pub fn relabelled(world: &World, namespace: Option<&str>) -> Vec<RelabelledPod> {
     let of_record = |record: Record| {
         let task = world.pod_task(record.document.namespace(), record.document.name())?.task;
         let labels = Labels::deserialize(&record.pod["metadata"]["labels"]).unwrap_or_default();
         let is_same = meta::uid(Origin::of_task(&task).pod_id(&task)) == record.uid;
-        is_same.then(|| (record.document.namespace().to_owned(), task, labels))
+        is_same.then(|| RelabelledPod { namespace: record.document.namespace().to_owned(), task, labels })
     };
     world.records(namespace).into_iter().filter_map(of_record).collect()
 }

@@ -23,7 +23,8 @@ pub fn check(
     world: &World,
     account: &Account,
     kind: &Kind,
-    (live, object): (Option<&Value>, &Value),
+    live: Option<&Value>,
+    object: &Value,
 ) -> Result<(), Refusal> {
     let name = text(&object["metadata"]["name"]);
     let namespace = text(&object["metadata"]["namespace"]);
@@ -33,7 +34,7 @@ pub fn check(
     let before = live.map(reserved).unwrap_or_default();
     let after = reserved(object);
     let everything = Access { verb: "*", group: "*", resource: "*", ..Access::default() };
-    if let Some((_, key, _)) = after.difference(&before).next()
+    if let Some(Reserved { key, .. }) = after.difference(&before).next()
         && !account.may(world, &everything)
     {
         return forbidden(format!(
@@ -92,8 +93,16 @@ fn covers(held: &[Rule], granted: &[Rule]) -> bool {
         && granted.iter().all(|rule| rule.verbs.iter().all(|verb| is_held(rule, verb)))
 }
 
-/// The reserved labels, annotations and parameters at all levels of an object, each with the path of its mapping.
-fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Reserved<'a> {
+    /// The path of its mapping.
+    path: String,
+    key: &'a str,
+    value: &'a str,
+}
+
+/// The reserved labels, annotations and parameters at all levels of an object.
+fn reserved(object: &Value) -> BTreeSet<Reserved<'_>> {
     let mut found = BTreeSet::new();
     let mut left = vec![(String::new(), object)];
     while let Some((path, value)) = left.pop() {
@@ -103,7 +112,7 @@ fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
             let is_for_proxy = path.ends_with("/labels") && key.starts_with("traefik.") && !key.contains('/');
             if is_for_proxy || (is_of_keys && key != ENFORCED && RESERVED.iter().any(|prefix| key.starts_with(prefix)))
             {
-                found.insert((path.clone(), key.as_str(), text(inner)));
+                found.insert(Reserved { path: path.clone(), key, value: text(inner) });
             } else if !is_of_keys && (inner.is_object() || inner.is_array()) {
                 left.push((format!("{path}/{key}"), inner));
             }
@@ -123,6 +132,6 @@ mod tests {
     fn the_labels_of_traefik_for_docker_are_reserved_and_those_for_kubernetes_are_not() {
         let labels = json!({"app": "web", "traefik.enable": "true", "traefik.io/name": "a"});
         let object = json!({"spec": {"template": {"metadata": {"labels": labels}}}});
-        assert_eq!(reserved(&object).into_iter().map(|(_, key, _)| key).collect::<Vec<_>>(), ["traefik.enable"]);
+        assert_eq!(reserved(&object).into_iter().map(|found| found.key).collect::<Vec<_>>(), ["traefik.enable"]);
     }
 }

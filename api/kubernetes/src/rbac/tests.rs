@@ -80,7 +80,7 @@ fn an_account_grants_only_what_it_has() {
     };
     let cluster = with(json!([pods(json!({})), pods(json!({"resources": ["secrets"], "resourceNames": ["own"]}))]));
     let check = |object: Value| {
-        escalation::check(&cluster.world(), &app(), known(text(&object["kind"])), (None, &object)).is_ok()
+        escalation::check(&cluster.world(), &app(), known(text(&object["kind"])), None, &object).is_ok()
     };
     let grants = |more| check(role(json!([pods(more)])));
     assert!(

@@ -98,9 +98,16 @@ fn limited(chunks: Chunks, limit: usize) -> Chunks {
     chunks.scan(limit, cut).boxed()
 }
 
+#[derive(Default)]
+struct Tail {
+    kept: VecDeque<Bytes>,
+    lines: usize,
+    bytes: usize,
+}
+
 /// Of a text that ends. It keeps at most [`MAX_TAIL_BYTES`] in memory.
 fn last_lines(chunks: Chunks, count: usize) -> Chunks {
-    let keep = move |(mut kept, mut lines, mut bytes): (VecDeque<Bytes>, usize, usize), chunk: Bytes| {
+    let keep = move |Tail { mut kept, mut lines, mut bytes }, chunk: Bytes| {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             lines += usize::from(kept.back().is_none_or(|last| last.ends_with(b"\n")));
             bytes += part.len();
@@ -112,10 +119,10 @@ fn last_lines(chunks: Chunks, count: usize) -> Chunks {
                 bytes -= first.len();
             }
         }
-        std::future::ready(Ok((kept, lines, bytes)))
+        std::future::ready(Ok(Tail { kept, lines, bytes }))
     };
-    let kept = stream::once(chunks.try_fold(Default::default(), keep));
-    kept.map_ok(|(kept, ..)| stream::iter(kept).map(Ok)).try_flatten().boxed()
+    let kept = stream::once(chunks.try_fold(Tail::default(), keep));
+    kept.map_ok(|tail| stream::iter(tail.kept).map(Ok)).try_flatten().boxed()
 }
 
 #[cfg(test)]

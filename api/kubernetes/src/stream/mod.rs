@@ -72,13 +72,13 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(
         let waits = || Refusal::bad(format!("pod {name} has not been started yet"));
         return Err(if exists { waits() } else { Refusal::not_found(known("Pod"), name) });
     };
-    let found = pod
+    let (_, position) = pod
         .container(&wanted)
         .ok_or_else(|| Refusal::bad(format!("container {wanted} is not valid for pod {name}")))?;
     let mut task = pod.task;
     let is_previous = query.is_true("previous");
     let is_waiting = target.sub == "log" && task.status.state < TaskState::Starting;
-    let status = |task: &Task| task.status.pod.as_ref()?.containers.get(found.1).cloned();
+    let status = |task: &Task| task.status.pod.as_ref()?.containers.get(position).cloned();
     let in_task = if is_previous { status(&task).and_then(|own| Span::previous(&own)) } else { None };
     if (is_previous && in_task.is_none()) || is_waiting {
         // Between two restarts users want to know why the containers failed.
@@ -88,9 +88,9 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(
         };
         task = world.last_run(&task).ok_or_else(|| Refusal::bad(text))?;
     }
-    let id = skep_proto::model::ContainerId::of_task(task.id, found.1);
+    let id = skep_proto::model::ContainerId::of_task(task.id, position);
     let node = task.node.ok_or_else(|| Refusal::bad(format!("pod {name} has no node yet")))?;
-    let is_tty = task.spec.containers.get(found.1).is_some_and(|spec| spec.tty);
+    let is_tty = task.spec.containers.get(position).is_some_and(|spec| spec.tty);
     let span = in_task.or_else(|| status(&task).as_ref().map(Span::latest)).unwrap_or_default();
     Ok((Container { remote: Arc::clone(&backend.remote), node, id, is_tty }, span))
 }

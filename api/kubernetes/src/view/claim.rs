@@ -38,7 +38,7 @@ impl World {
         });
         let members = running.or_else(|| object["spec"]["replicas"].as_u64()).unwrap_or(0).min(most);
         let templates = object.pointer(TEMPLATES).and_then(Value::as_array).cloned().unwrap_or_default();
-        let claim = |(number, template, member): (usize, &Value, u64)| {
+        let claim = |number: usize, template: &Value, member: u64| {
             let name = format!("{}-{}-{member}", template["metadata"]["name"].as_str().unwrap_or_default(), set.name());
             let mut labels = object["spec"]["selector"]["matchLabels"].as_object().cloned().unwrap_or_default();
             labels.extend(template["metadata"]["labels"].as_object().cloned().unwrap_or_default());
@@ -47,8 +47,11 @@ impl World {
                 "resourceVersion": set.meta.version.0.to_string(), "creationTimestamp": time(set.meta.created_at)},
                 "spec": template["spec"]})
         };
-        let all = templates.iter().enumerate().flat_map(|(number, t)| (0..members).map(move |m| (number, t, m)));
-        all.map(claim).collect()
+        let mut claims = Vec::new();
+        for (number, template) in templates.iter().enumerate() {
+            claims.extend((0..members).map(|member| claim(number, template, member)));
+        }
+        claims
     }
 
     /// The StatefulSet whose present member has this claim.

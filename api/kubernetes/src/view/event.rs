@@ -72,7 +72,7 @@ impl World {
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "name": origin.pod_name(task), "namespace": origin.namespace,
             "uid": uid(origin.pod_id(task)), "resourceVersion": task.meta.version.0.to_string()});
         let event = |reason: &str, message: String, at: Timestamp| {
-            show(&pod, reason, &message, (at, task.meta.version), task.id.0)
+            show(&pod, reason, &message, at, task.meta.version, task.id.0)
         };
         let mut events = Vec::new();
         let node = bound_node(task).and_then(|id| self.0.node(id));
@@ -111,7 +111,7 @@ impl World {
             // The uid depends on the length of the reason, which is that of "Started".
             let id = task.id.0 ^ (1 << 8);
             events.retain(|known| known["reason"] != "BackOff");
-            events.push(show(&pod, "BackOff", &text, (end.finished_at, task.meta.version), id));
+            events.push(show(&pod, "BackOff", &text, end.finished_at, task.meta.version, id));
         }
         events
     }
@@ -128,7 +128,7 @@ impl World {
             let object = json!({"kind": kind.kind, "apiVersion": kind.api_version(), "name": document.name(),
                 "namespace": document.namespace(), "uid": uid(document.id.0)});
             let event = |text: String, id: u128| {
-                show(&object, "ScalingReplicaSet", &text, (newest.meta.updated_at, newest.meta.version), id)
+                show(&object, "ScalingReplicaSet", &text, newest.meta.updated_at, newest.meta.version, id)
             };
             let up = event(format!("Scaled up replica set {} to {replicas}", newest.name()), newest.id.0);
             let down =
@@ -147,8 +147,8 @@ impl World {
                 let object = json!({"kind": "Service", "apiVersion": "v1", "name": document.name(),
                     "namespace": document.namespace(), "uid": uid(document.id.0)});
                 let text = "Waiting until it selects a workload, and no other service or route has one of its ports";
-                let changed = (document.meta.updated_at, document.meta.version);
-                events.push(show(&object, "EnsuringLoadBalancer", text, changed, document.id.0));
+                let meta = &document.meta;
+                events.push(show(&object, "EnsuringLoadBalancer", text, meta.updated_at, meta.version, document.id.0));
             }
         }
         events
@@ -168,7 +168,9 @@ impl World {
             let meta = &claim["metadata"];
             let object = json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1", "name": meta["name"],
                 "namespace": meta["namespace"], "uid": meta["uid"]});
-            let event = |&(reason, message, at)| show(&object, reason, message, (at, record.meta.version), record.id.0);
+            let event = |&VolumeFailure { reason, message, at }| {
+                show(&object, reason, message, at, record.meta.version, record.id.0)
+            };
             events.extend(failures.iter().map(event));
         }
         events
@@ -187,7 +189,8 @@ impl World {
                 &object,
                 "FailedCreate",
                 &message,
-                (document.meta.updated_at, document.meta.version),
+                document.meta.updated_at,
+                document.meta.version,
                 document.id.0,
             ))
         };
@@ -195,8 +198,14 @@ impl World {
     }
 }
 
-/// Reasons, messages and times. The lengths of the reasons differ, since the uid of an event depends on that.
-fn failures(record: &ClusterVolume) -> Vec<(&'static str, &str, Timestamp)> {
+struct VolumeFailure<'a> {
+    reason: &'static str,
+    message: &'a str,
+    at: Timestamp,
+}
+
+/// The lengths of the reasons differ, since the uid of an event depends on that.
+fn failures(record: &ClusterVolume) -> Vec<VolumeFailure<'_>> {
     let history = record.backups.as_ref();
     let failures = [
         ("FailedBackup", history.and_then(|history| history.failure.as_ref())),
@@ -204,13 +213,18 @@ fn failures(record: &ClusterVolume) -> Vec<(&'static str, &str, Timestamp)> {
         ("FailedRecovery", record.recovery_failure.as_ref()),
     ];
     let failures = failures.into_iter().filter_map(|(reason, failure)| {
-        failure.map(|MoveFailure { reason: message, at, .. }| (reason, message.as_str(), *at))
+        failure.map(|MoveFailure { reason: message, at, .. }| VolumeFailure { reason, message, at: *at })
     });
     let damaged = history.filter(|history| !history.damage.is_empty());
-    failures.chain(damaged.map(|history| ("FailedVerification", &*history.damage, history.verified_at))).collect()
+    let damage = damaged.map(|history| VolumeFailure {
+        reason: "FailedVerification",
+        message: &history.damage,
+        at: history.verified_at,
+    });
+    failures.chain(damage).collect()
 }
 
-fn show(object: &Value, reason: &str, message: &str, (at, version): (Timestamp, Version), id: u128) -> Value {
+fn show(object: &Value, reason: &str, message: &str, at: Timestamp, version: Version, id: u128) -> Value {
     let is_warning = reason.starts_with("Failed") || matches!(reason, "NodeLost" | "BackOff");
     // Clients select by the component that reports it in Kubernetes.
     let source = match reason {

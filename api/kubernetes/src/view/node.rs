@@ -8,7 +8,12 @@ use super::World;
 use super::meta::{dns_label, time, uid};
 
 /// The version of Kubernetes whose schemas are served.
-pub const VERSION: (&str, &str) = ("1", "36");
+pub const VERSION: KubernetesVersion = KubernetesVersion { major: "1", minor: "36" };
+
+pub struct KubernetesVersion {
+    pub major: &'static str,
+    pub minor: &'static str,
+}
 
 /// The node's host name.
 pub fn name(node: &Node) -> String {
@@ -88,7 +93,7 @@ fn show(node: &Node) -> Value {
             "conditions": [condition("Ready", if is_ready { "True" } else { "Unknown" }, reason, &message)],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
             "nodeInfo": {"architecture": all["kubernetes.io/arch"], "operatingSystem": description.platform.os,
-                "kubeletVersion": format!("v{}.{}.0+skep-{}", VERSION.0, VERSION.1, description.engine_version),
+                "kubeletVersion": format!("v{}.{}.0+skep-{}", VERSION.major, VERSION.minor, description.engine_version),
                 "kubeProxyVersion": "", "containerRuntimeVersion": format!("skep://{}", description.engine_version),
                 "kernelVersion": "", "osImage": "", "machineID": "", "systemUUID": "", "bootID": ""},
         },

@@ -113,12 +113,18 @@ pub fn number(object: &Value) -> u64 {
     written.or_else(|| object["revision"].as_u64()).unwrap_or(0)
 }
 
-/// The workload that an object is a revision of, by kind and name.
-pub fn owner(object: &Value) -> Option<(&str, &str)> {
+#[derive(PartialEq)]
+pub struct RevisionOwner<'a> {
+    pub kind: &'a str,
+    pub name: &'a str,
+}
+
+/// The workload that an object is a revision of.
+pub fn owner(object: &Value) -> Option<RevisionOwner<'_>> {
     let owner = object["metadata"]["ownerReferences"].as_array()?.iter().find(|owner| owner["controller"] == true)?;
     // Other controllers own such objects too.
     let kind = crate::kinds::named(owner["kind"].as_str()?).filter(|kind| owner["apiVersion"] == kind.api_version())?;
-    (object["kind"] == kind_of(kind)?.kind).then_some((kind.kind, owner["name"].as_str()?))
+    (object["kind"] == kind_of(kind)?.kind).then_some(RevisionOwner { kind: kind.kind, name: owner["name"].as_str()? })
 }
 
 impl World {
@@ -130,7 +136,8 @@ impl World {
             let object = meta::content(&document);
             (document, object)
         });
-        let mut found: Vec<_> = read.filter(|(_, object)| owner(object) == Some((kind.kind, name))).collect();
+        let mut found: Vec<_> =
+            read.filter(|(_, object)| owner(object) == Some(RevisionOwner { kind: kind.kind, name })).collect();
         found.sort_by_key(|(_, object)| number(object));
         found
     }
@@ -139,7 +146,7 @@ impl World {
     pub fn replica_set(&self, document: &Document) -> Value {
         let mut object = meta::stored(document);
         let deployment = known("Deployment");
-        let owner = owner(&object).and_then(|(_, name)| self.document(deployment, document.namespace(), name));
+        let owner = owner(&object).and_then(|owner| self.document(deployment, document.namespace(), owner.name));
         let counts = owner.as_ref().and_then(|owner| {
             let service = self.service_of(owner)?;
             let hash = document.name().strip_prefix(owner.name())?.strip_prefix('-')?;

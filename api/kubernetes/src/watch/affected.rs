@@ -175,7 +175,7 @@ impl Affected {
             }
             // The Deployment shows the newest ReplicaSet's revision number, and the others have no replicas.
             "Deployment" | "ReplicaSet" if of.kind == "ReplicaSet" => {
-                if let Some((_, owner)) = revision::owner(&meta::content(document)) {
+                if let Some(revision::RevisionOwner { name: owner, .. }) = revision::owner(&meta::content(document)) {
                     let origin = Origin {
                         kind: "Deployment",
                         namespace,
@@ -193,8 +193,8 @@ impl Affected {
     /// Marks a workload's pods if the change to its document affects them.
     fn template(&mut self, versions: &[Option<std::sync::Arc<Document>>; 2], document: &Document, worlds: Worlds<'_>) {
         let object = meta::content(document);
-        let owner = revision::owner(&object).map(|(_, name)| name.to_owned());
-        let workload = revision::owner(&object).map(|(kind, _)| kind).or_else(|| object["kind"].as_str());
+        let owner = revision::owner(&object).map(|owner| owner.name.to_owned());
+        let workload = revision::owner(&object).map(|owner| owner.kind).or_else(|| object["kind"].as_str());
         let part = |document: &Option<std::sync::Arc<Document>>| {
             let object = meta::content(document.as_ref()?);
             let spec = &object["spec"];

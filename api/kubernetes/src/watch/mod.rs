@@ -240,7 +240,14 @@ impl Watcher {
     }
 
     fn follow(self: Arc<Self>, joined: Joined, end: Instant) -> BoxStream<'static, Bytes> {
-        let next = move |(watcher, Joined { mut state, mut steps }, mut due): (Arc<Self>, Joined, Instant)| async move {
+        struct Following {
+            watcher: Arc<Watcher>,
+            joined: Joined,
+            /// When the next bookmark is due.
+            due: Instant,
+        }
+        let next = move |following: Following| async move {
+            let Following { watcher, joined: Joined { mut state, mut steps }, mut due } = following;
             let mut events = Vec::new();
             match timeout_at(end.min(due), steps.recv()).await {
                 _ if Instant::now() >= end => return None,
@@ -261,9 +268,9 @@ impl Watcher {
                     events.push(watcher.bookmark(&state, false));
                 }
             }
-            Some((stream::iter(events), (watcher, Joined { state, steps }, due)))
+            Some((stream::iter(events), Following { watcher, joined: Joined { state, steps }, due }))
         };
-        stream::unfold((self, joined, Instant::now() + BOOKMARK), next).flatten().boxed()
+        stream::unfold(Following { watcher: self, joined, due: Instant::now() + BOOKMARK }, next).flatten().boxed()
     }
 
     /// `version` replaces that of the object.

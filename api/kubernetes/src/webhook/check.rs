@@ -35,7 +35,7 @@ pub fn configuration(object: &Value, causes: &mut Causes) {
                 "must be between 1 and 30 seconds",
             );
         }
-        client(&path, &hook.client_config, ("admissionReviewVersions", &hook.admission_review_versions), causes);
+        client(&path, &hook.client_config, "admissionReviewVersions", &hook.admission_review_versions, causes);
         let mut refuse = |field: &str, why: &str| {
             causes.add(format_args!("{path}.{field}"), format_args!("Forbidden: the webhook {name} {why}"))
         };
@@ -62,7 +62,7 @@ pub fn configuration(object: &Value, causes: &mut Causes) {
 }
 
 /// What admission and conversion webhooks have in common.
-pub fn client(path: &str, config: &ClientConfig, (field, versions): (&str, &[String]), causes: &mut Causes) {
+pub fn client(path: &str, config: &ClientConfig, field: &str, versions: &[String], causes: &mut Causes) {
     if !versions.iter().any(|one| VERSIONS.contains(&one.as_str())) {
         causes.add(format_args!("{path}.{field}"), "Required value: must include at least one of v1, v1beta1");
     }

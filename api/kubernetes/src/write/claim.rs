@@ -66,7 +66,7 @@ pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mu
     }
     volume["spec"]["claimRef"] = json!({"apiVersion": "v1", "kind": kind.kind, "namespace": namespace, "name": name});
     object["spec"]["volumeName"] = json!(document.name());
-    to_document(of_volumes, ("", document.name()), Some(&document), volume).map(Binding::New)
+    to_document(of_volumes, "", document.name(), Some(&document), volume).map(Binding::New)
 }
 
 /// Keeps `spec.volumeName` only where a new claim asks for an earlier or later volume of its own name. Returns a warning

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use skep_backend::stacks::Step;
 use skep_proto::model::role::Role;
-use skep_proto::model::{Document, NodeState, Task, TaskState};
+use skep_proto::model::{Document, NodeState, ServiceId, Task, TaskState};
 
 use super::claim;
 use super::object::to_document;
 use super::store::{Answer, Decide, Decision, Store, Write};
 use crate::collector::deletion::Deletion;
-use crate::kinds::{Class, known};
+use crate::kinds::{Class, Kind, known};
 use crate::metadata::{Metadata, ORPHAN};
 use crate::options::{DeleteOptions, Propagation};
 use crate::refusal::Refusal;
@@ -105,7 +105,8 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
             let metadata = json!({"name": name, "deletionTimestamp": time(world.0.now())});
             Write::Put(to_document(
                 kind,
-                ("", name),
+                "",
+                name,
                 None,
                 json!({"apiVersion": "v1", "kind": kind.kind, "metadata": metadata}),
             )?)
@@ -256,13 +257,13 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
         }
         pending.insert(pod["metadata"]["name"].as_str().unwrap_or_default().to_owned(), pod["metadata"]["uid"].clone());
         object["status"] = json!({"evicted": pending});
-        writes.push(Write::Put(to_document(kind, (namespace, document.name()), Some(document), object)?));
+        writes.push(Write::Put(to_document(kind, namespace, document.name(), Some(document), object)?));
     }
     Ok(writes)
 }
 
 /// The service of Docker that is shown as this workload.
-fn docker_workload(world: &World, kind: &Kind, namespace: &str, name: &str) -> Option<skep_proto::model::ServiceId> {
+fn docker_workload(world: &World, kind: &Kind, namespace: &str, name: &str) -> Option<ServiceId> {
     if kind.class != Class::Workload {
         return None;
     }

@@ -29,7 +29,8 @@ pub fn decide(
     world: &World,
     target: &Target,
     service: &Service,
-    (live, object): (&Value, &Value),
+    live: &Value,
+    object: &Value,
     role: Role,
 ) -> Result<Outcome, Refusal> {
     let kind = &target.kind;

@@ -127,12 +127,11 @@ impl Decide for ObjectWrite {
                 world.get(&target.kind, target.namespace(), object["metadata"]["name"].as_str().unwrap_or_default());
             // An apply may create.
             if live.is_none() {
-                account
-                    .authorize(world, &review::of_objects(Verb::Create, target, target.kind.plural(), (false, "")))?;
+                account.authorize(world, &review::of_objects(Verb::Create, target, target.kind.plural(), false, ""))?;
             }
-            escalation::check(world, account, &target.kind, (live.as_ref(), object))?;
+            escalation::check(world, account, &target.kind, live.as_ref(), object)?;
             if target.sub != "status" {
-                ownership::check(world, account, &target.kind, (live.as_ref(), object))?;
+                ownership::check(world, account, &target.kind, live.as_ref(), object)?;
             }
         }
         Ok(decision)

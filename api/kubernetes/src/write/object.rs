@@ -42,7 +42,7 @@ pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteO
     let live = target.name.as_ref().and_then(|name| world.get(kind, target.namespace(), name));
     let (mut object, warnings) = match kind.kind {
         "Node" => changed(target, &name, live.as_ref(), change, options)?,
-        _ => asked(world, target, &name, (live.as_ref(), document.as_deref()), change, options)?,
+        _ => asked(world, target, &name, live.as_ref(), document.as_deref(), change, options)?,
     };
     admission::add_defaults(kind, &mut object);
     let operation = if live.is_some() { Operation::Update } else { Operation::Create };
@@ -65,8 +65,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     document.as_ref().map(|document| document.object()).transpose()?;
     // No client writes an Event of skep's own, and looking for one would compute them all.
     let live = (kind.kind != "Event" || document.is_some()).then(|| world.get(kind, namespace, &name)).flatten();
-    let (mut object, mut warnings) =
-        asked(world, target, &name, (live.as_ref(), document.as_deref()), change, options)?;
+    let (mut object, mut warnings) = asked(world, target, &name, live.as_ref(), document.as_deref(), change, options)?;
     match (&live, &document) {
         (Some(live), None) if kind.kind == "Pod" => return pod::record(world, target, live, object, warnings),
         (Some(_), None) => check_changeable(world, target, &name)?,
@@ -74,7 +73,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
         _ => {}
     }
     let before = document.as_ref().map(|document| meta::completed(kind, document));
-    let earlier = follow_kind(world, target, (live.as_ref(), before.as_ref()), &mut object, &mut warnings)?;
+    let earlier = follow_kind(world, target, live.as_ref(), before.as_ref(), &mut object, &mut warnings)?;
     clean(kind, &mut object);
     if let Some(before) = before.as_ref().filter(|before| kind.kind == "Job" && has_ended(before)) {
         object["status"] = before["status"].clone();
@@ -82,7 +81,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     if let (None, Some(live)) = (&document, &live)
         && let Some((service, _)) = world.docker_service(kind, namespace, &name)
     {
-        match docker::decide(world, target, &service, (live, &object), options.role)? {
+        match docker::decide(world, target, &service, live, &object, options.role)? {
             docker::Outcome::Update(write) => {
                 if matches!(&write, Some(Write::UpdateService(_, _, spec)) if spec.task != service.spec.task) {
                     warnings.extend(pod_security::admit(world, kind, namespace, None, &object)?);
@@ -106,8 +105,12 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
             Write::RemoveDocument(document.id, document.meta.version)
         }
         known => {
-            known.zip(before.as_ref()).inspect(|before| template::keep_stored(world, kind, *before, &mut object));
-            Write::Put(to_document(kind, (namespace, &name), known, object)?)
+            if let Some(document) = known
+                && let Some(before) = &before
+            {
+                template::keep_stored(world, kind, document, before, &mut object);
+            }
+            Write::Put(to_document(kind, namespace, &name, known, object)?)
         }
     };
     let mut decision = Decision::new(earlier.into_iter().chain([write]), answer, warnings).rereading(&name);
@@ -120,7 +123,8 @@ fn asked(
     world: &World,
     target: &Target,
     name: &str,
-    (live, document): (Option<&Value>, Option<&Document>),
+    live: Option<&Value>,
+    document: Option<&Document>,
     change: &Change,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
@@ -147,7 +151,8 @@ fn asked(
 fn follow_kind(
     world: &World,
     target: &Target,
-    (live, before): (Option<&Value>, Option<&Value>),
+    live: Option<&Value>,
+    before: Option<&Value>,
     object: &mut Value,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Write>, Refusal> {
@@ -241,7 +246,8 @@ fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Re
 /// For an object that the store would refuse, or that could not be read again.
 pub fn to_document(
     kind: &Kind,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
     stored: Option<&Document>,
     mut object: Value,
 ) -> Result<Document, Refusal> {
@@ -250,7 +256,7 @@ pub fn to_document(
         event::convert(known("Event"), &mut object);
     }
     let content = object.to_string();
-    if content.len() > DOCUMENT_BYTES || patch::measure(&object).1 > patch::MAX_DEPTH {
+    if content.len() > DOCUMENT_BYTES || patch::measure(&object).depth > patch::MAX_DEPTH {
         return Err(Refusal::too_large(format!(
             "{} \"{name}\" has {} bytes with its annotations and managed fields; an object has at most {DOCUMENT_BYTES}, \
              nested at most {} levels deep",

@@ -21,7 +21,8 @@ pub fn check(
     world: &World,
     account: &Account,
     kind: &Kind,
-    (live, object): (Option<&Value>, &Value),
+    live: Option<&Value>,
+    object: &Value,
 ) -> Result<(), Refusal> {
     let everywhere = Access { verb: "create", group: kind.group(), resource: kind.plural(), ..Access::default() };
     let can_claim = kind.namespaced && kind.is_read() && !matches!(kind.kind, "ConfigMap" | "Secret");
@@ -118,7 +119,7 @@ mod tests {
     fn lacks(cluster: &Cluster, live: Option<&Value>, object: &Value) -> String {
         let account = Account { namespace: key(object).0, name: "ci".into() };
         let kind = object["kind"].as_str().unwrap();
-        let refusal = check(&cluster.world(), &account, known(kind), (live, object)).err();
+        let refusal = check(&cluster.world(), &account, known(kind), live, object).err();
         refusal.map(|refusal| refusal.message.rsplit(' ').next().unwrap().replace(['`', '\''], "")).unwrap_or_default()
     }
 

@@ -85,9 +85,10 @@ fn follow_type(live: &Value, object: &mut Value) {
 
 /// By a service of the cluster that `selector` does not select.
 fn is_published(world: &World, namespace: &str, port: NodePort, selector: &Value) -> bool {
+    let (protocol, number) = port;
     let own = world.selected(namespace, selector);
     let mut services = world.0.services();
     services.retain(|service| own.iter().all(|own| own.id != service.id));
     let mut published = services.iter().flat_map(|service| &service.endpoint.ports);
-    published.any(|one| one.mode == PublishMode::Ingress && (one.protocol, one.published) == (port.0, Some(port.1)))
+    published.any(|one| one.mode == PublishMode::Ingress && (one.protocol, one.published) == (protocol, Some(number)))
 }

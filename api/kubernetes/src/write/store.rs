@@ -185,7 +185,7 @@ impl<'a> Store<'a> {
             return Ok(write);
         }
         let object = conversion::convert(self.source.caller(), world, &storage, vec![object]).await?.remove(0);
-        to_document(&storage, (document.namespace(), document.name()), Some(document), object).map(Write::Put)
+        to_document(&storage, document.namespace(), document.name(), Some(document), object).map(Write::Put)
     }
 }
 

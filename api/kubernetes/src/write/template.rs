@@ -11,7 +11,7 @@ use crate::schema::complete;
 use crate::view::{World, meta, revision};
 
 /// `before` is the document's object with its defaults.
-pub fn keep_stored(world: &World, kind: &Kind, (document, before): (&Document, &Value), object: &mut Value) {
+pub fn keep_stored(world: &World, kind: &Kind, document: &Document, before: &Value, object: &mut Value) {
     let pointer = match kind.kind {
         _ if !kind.is_workload() => return,
         _ if before["spec"] == object["spec"] => "/spec",

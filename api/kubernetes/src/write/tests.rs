@@ -100,12 +100,16 @@ async fn send_as(
     let request = http::Request::builder().method(method).uri(uri).header("content-type", media_type);
     let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None, stacks: Vec::new() };
     let mut call = Call::new(user, request.body(Body::from(body.to_string())).expect("a request"));
-    let custom = || Target::read_with(&call.path, |name| Definitions::default().find(&cluster.world(), name));
+    let custom = || {
+        Target::read_with(&call.path, |group, version, plural| {
+            Definitions::default().find(&cluster.world(), group, version, plural)
+        })
+    };
     let target = Target::read(&call.path).or_else(custom).ok_or_else(|| Refusal::bad("no such path"))?;
     let verb = target.verb(&call.method)?;
     crate::review::authorize(&call.user, verb, &target)?;
     if let Some(account) = &account {
-        let access = crate::review::of_objects(verb, &target, target.kind.plural(), (false, ""));
+        let access = crate::review::of_objects(verb, &target, target.kind.plural(), false, "");
         account.authorize(&cluster.world(), &access)?;
     }
     call.account = account;

@@ -14,8 +14,11 @@ use super::Batches;
 pub(super) fn by_time(feeds: Vec<Batches>, tail: Option<usize>, later: Option<BoxStream<'static, Batches>>) -> Batches {
     let (sender, mut merged) = mpsc::channel(1);
     skep_io::task::spawn(async move {
-        let output =
-            Output { to: sender.clone(), batch: LogBatch::default(), last: tail.map(|n| (n, VecDeque::new())) };
+        let output = Output {
+            to: sender.clone(),
+            batch: LogBatch::default(),
+            tail: tail.map(|length| Tail { length, lines: VecDeque::new() }),
+        };
         tokio::select! {
             _ = run(feeds, output, later) => {}
             () = sender.closed() => {}
@@ -34,8 +37,13 @@ struct Feed {
 struct Output {
     to: mpsc::Sender<LogBatch>,
     batch: LogBatch,
-    /// For a tail: its length, and the latest lines.
-    last: Option<(usize, VecDeque<(Origin, Line)>)>,
+    tail: Option<Tail>,
+}
+
+struct Tail {
+    length: usize,
+    /// The latest lines.
+    lines: VecDeque<(Origin, Line)>,
 }
 
 /// `None` when the client has left.
@@ -61,7 +69,7 @@ async fn run(feeds: Vec<Batches>, mut output: Output, later: Option<BoxStream<'s
         }
         heads.extend(head((number, feed)));
     }
-    for (origin, line) in output.last.take().into_iter().flat_map(|(_, lines)| lines) {
+    for (origin, line) in output.tail.take().into_iter().flat_map(|tail| tail.lines) {
         output.push(&origin, line).await?;
     }
     output.batch.is_caught_up = true;
@@ -97,7 +105,7 @@ impl Feed {
 
 impl Output {
     async fn push(&mut self, origin: &Origin, line: Line) -> Option<()> {
-        if let Some((length, lines)) = &mut self.last {
+        if let Some(Tail { length, lines }) = &mut self.tail {
             lines.push_back((origin.clone(), line));
             lines.drain(..lines.len().saturating_sub(*length));
             return Some(());

@@ -24,6 +24,13 @@ pub struct Credentials {
     content: Value,
 }
 
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub struct Login {
+    pub user: String,
+    /// A password, or with the user `<token>` an identity token.
+    pub secret: String,
+}
+
 impl Credentials {
     /// Reads the file; a missing one counts as empty.
     pub fn read() -> anyhow::Result<Self> {
@@ -50,18 +57,19 @@ impl Credentials {
         own.filter(|helper| !helper.is_empty())
     }
 
-    /// User and password for a registry. With the user `<token>`, the password is an identity token.
+    /// The login for a registry.
     ///
     /// # Errors
     /// When the credential helper fails.
-    pub fn get(&self, server: &str) -> anyhow::Result<Option<(String, String)>> {
+    pub fn get(&self, server: &str) -> anyhow::Result<Option<Login>> {
         let Some(helper) = self.helper(server) else { return Ok(self.entry(server)) };
         match run_helper(helper, "get", server)? {
             Ok(answer) => {
                 let answer: Value = serde_json::from_slice(&answer)
                     .with_context(|| format!("docker-credential-{helper} did not return JSON"))?;
                 let text = |key: &str| answer[key].as_str().unwrap_or_default().to_owned();
-                Ok(Some((text("Username"), text("Secret"))).filter(|(user, _)| !user.is_empty()))
+                let login = Login { user: text("Username"), secret: text("Secret") };
+                Ok((!login.user.is_empty()).then_some(login))
             }
             // The helper has no credentials for this registry.
             Err(error) if error.contains("not found") => Ok(None),
@@ -70,20 +78,20 @@ impl Credentials {
     }
 
     /// Older files name a registry by a URL such as `https://HOST/v1/` (docker/cli `config/credentials/file_store.go`).
-    fn entry(&self, server: &str) -> Option<(String, String)> {
+    fn entry(&self, server: &str) -> Option<Login> {
         let auths = self.content["auths"].as_object()?;
         let is_it = |key: &&String| key_of(key) == key_of(server);
         let entry = auths.get(server).or_else(|| auths.get(auths.keys().find(is_it)?))?;
         // `az acr login` and others store a token in place of a password.
         if let Some(token) = entry["identitytoken"].as_str().filter(|token| !token.is_empty()) {
-            return Some((TOKEN.to_owned(), token.to_owned()));
+            return Some(Login { user: TOKEN.to_owned(), secret: token.to_owned() });
         }
         if let Some(encoded) = entry["auth"].as_str().filter(|e| !e.is_empty()) {
             let plain = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
             let (user, password) = plain.split_once(':')?;
-            return Some((user.to_owned(), password.trim_end_matches('\0').to_owned()));
+            return Some(Login { user: user.to_owned(), secret: password.trim_end_matches('\0').to_owned() });
         }
-        Some((entry["username"].as_str()?.to_owned(), entry["password"].as_str()?.to_owned()))
+        Some(Login { user: entry["username"].as_str()?.to_owned(), secret: entry["password"].as_str()?.to_owned() })
     }
 
     /// Stores user and password for a registry.
@@ -175,7 +183,7 @@ fn run_helper(helper: &str, verb: &str, input: &str) -> anyhow::Result<Result<Ve
 /// When the file cannot be read, or the credential helper fails.
 pub fn header_for(image: &str) -> anyhow::Result<Option<String>> {
     let server = server_of(image);
-    Ok(Credentials::read()?.get(&server)?.map(|(user, secret)| {
+    Ok(Credentials::read()?.get(&server)?.map(|Login { user, secret }| {
         let value = if user == TOKEN {
             json!({"identitytoken": secret, "serveraddress": server})
         } else {
@@ -198,7 +206,7 @@ pub fn header_for_all() -> anyhow::Result<String> {
             eprintln!("WARNING: no credentials for {server}: {error:#}");
             None
         });
-        if let Some((user, secret)) = login {
+        if let Some(Login { user, secret }) = login {
             let secret_key = if user == TOKEN { "identitytoken" } else { "password" };
             let mut value = json!({"serveraddress": server, secret_key: secret});
             if user != TOKEN {
@@ -240,7 +248,7 @@ mod tests {
         file.put("r:5000", "u", "p:w").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let mut again = Credentials::at(path).unwrap();
-        assert_eq!(again.get("r:5000").unwrap(), Some(("u".into(), "p:w".into())));
+        assert_eq!(again.get("r:5000").unwrap(), Some(Login { user: "u".into(), secret: "p:w".into() }));
         assert!(again.forget("r:5000").unwrap() && !again.forget("r:5000").unwrap());
     }
 
@@ -254,8 +262,8 @@ mod tests {
         });
         fs::write(&path, json!({"auths": auths}).to_string()).unwrap();
         let file = Credentials::at(path).unwrap();
-        assert_eq!(file.get("a.example").unwrap(), Some((TOKEN.into(), "t".into())));
-        assert_eq!(file.get("b.example").unwrap(), Some(("u".into(), "p".into())));
+        assert_eq!(file.get("a.example").unwrap(), Some(Login { user: TOKEN.into(), secret: "t".into() }));
+        assert_eq!(file.get("b.example").unwrap(), Some(Login { user: "u".into(), secret: "p".into() }));
         assert_eq!(file.get("c.example").unwrap(), None);
     }
 

@@ -61,11 +61,17 @@ pub fn parse(kind: Kind, flag: &str) -> anyhow::Result<FileReference> {
     Ok(read)
 }
 
+struct Resolved {
+    id: String,
+    name: String,
+    file: FileTarget,
+}
+
 /// The id, name and target of each flag's secret or config.
 ///
 /// # Errors
 /// As [`parse`], and when the cluster has no secret or config of that name.
-async fn resolve(kind: Kind, flags: &[String], client: &Client) -> anyhow::Result<Vec<(String, String, FileTarget)>> {
+async fn resolve(kind: Kind, flags: &[String], client: &Client) -> anyhow::Result<Vec<Resolved>> {
     if flags.is_empty() {
         return Ok(Vec::new());
     }
@@ -75,7 +81,7 @@ async fn resolve(kind: Kind, flags: &[String], client: &Client) -> anyhow::Resul
     let resolve = |FileReference { source, target, uid, gid, mode }| {
         let known = found.iter().find(|file| file.spec.name == source);
         let known = known.with_context(|| format!("{} not found: {source}", kind.word()))?;
-        Ok((known.id.clone(), source, FileTarget { name: target, uid, gid, mode }))
+        Ok(Resolved { id: known.id.clone(), name: source, file: FileTarget { name: target, uid, gid, mode } })
     };
     wanted.into_iter().map(resolve).collect()
 }
@@ -128,12 +134,12 @@ impl UpdateFiles {
     pub async fn apply(&self, container: &mut ContainerSpec, client: &Client) -> anyhow::Result<()> {
         let is_at = |known: Option<&FileTarget>, new: &FileTarget| known.is_some_and(|known| known.name == new.name);
         container.secrets.retain(|known| !self.secret_rm.contains(&known.name));
-        for (id, name, file) in resolve(Kind::Secret, &self.secret_add, client).await? {
+        for Resolved { id, name, file } in resolve(Kind::Secret, &self.secret_add, client).await? {
             container.secrets.retain(|known| !(known.name == name && is_at(known.file.as_ref(), &file)));
             container.secrets.push(SecretReference { file: Some(file), id, name });
         }
         container.configs.retain(|known| !self.config_rm.contains(&known.name));
-        for (id, name, file) in resolve(Kind::Config, &self.config_add, client).await? {
+        for Resolved { id, name, file } in resolve(Kind::Config, &self.config_add, client).await? {
             container.configs.retain(|known| !(known.name == name && is_at(known.file.as_ref(), &file)));
             container.configs.push(ConfigReference { file: Some(file), id, name });
         }

@@ -32,6 +32,12 @@ pub enum Unused {
     BuildCache { all: bool },
 }
 
+struct Removed {
+    heading: &'static str,
+    deleted: Option<Vec<String>>,
+    bytes: u64,
+}
+
 impl PruneFlags {
     pub async fn run(&self, client: &Client, kinds: &[Unused]) -> anyhow::Result<()> {
         let what = match kinds {
@@ -43,7 +49,7 @@ impl PruneFlags {
         }
         let mut total = 0;
         for kind in kinds {
-            let (heading, deleted, bytes) = self.remove(client, *kind).await?;
+            let Removed { heading, deleted, bytes } = self.remove(client, *kind).await?;
             if let Some(lines @ [_, ..]) = deleted.as_deref() {
                 println!("Deleted {heading}:\n{}\n", lines.join("\n"));
             }
@@ -55,19 +61,19 @@ impl PruneFlags {
         Ok(())
     }
 
-    /// Returns a heading, the deleted objects and their bytes.
-    async fn remove(&self, client: &Client, kind: Unused) -> anyhow::Result<(&str, Option<Vec<String>>, u64)> {
+    async fn remove(&self, client: &Client, kind: Unused) -> anyhow::Result<Removed> {
         Ok(match kind {
             Unused::Containers => {
                 let pruned: ContainersPruned = self.post(client, "/containers/prune?", None).await?;
-                ("Containers", pruned.containers_deleted, pruned.space_reclaimed)
+                Removed { heading: "Containers", deleted: pruned.containers_deleted, bytes: pruned.space_reclaimed }
             }
             Unused::Networks => {
-                ("Networks", self.post::<NetworksPruned>(client, "/networks/prune?", None).await?.networks_deleted, 0)
+                let pruned: NetworksPruned = self.post(client, "/networks/prune?", None).await?;
+                Removed { heading: "Networks", deleted: pruned.networks_deleted, bytes: 0 }
             }
             Unused::Volumes { all } => {
                 let pruned: VolumesPruned = self.post(client, "/volumes/prune?", all.then_some(("all", true))).await?;
-                ("Volumes", pruned.volumes_deleted, pruned.space_reclaimed)
+                Removed { heading: "Volumes", deleted: pruned.volumes_deleted, bytes: pruned.space_reclaimed }
             }
             Unused::Images { all } => {
                 let pruned: ImagesPruned = self.post(client, "/images/prune?", Some(("dangling", !all))).await?;
@@ -75,11 +81,16 @@ impl PruneFlags {
                     ImageDeleted::Untagged(name) => format!("untagged: {name}"),
                     ImageDeleted::Deleted(id) => format!("deleted: {id}"),
                 };
-                ("Images", pruned.images_deleted.map(|all| all.into_iter().map(line).collect()), pruned.space_reclaimed)
+                let deleted = pruned.images_deleted.map(|all| all.into_iter().map(line).collect());
+                Removed { heading: "Images", deleted, bytes: pruned.space_reclaimed }
             }
             Unused::BuildCache { all } => {
                 let pruned: BuildsPruned = self.post(client, &format!("/build/prune?all={all}&"), None).await?;
-                ("build cache objects", pruned.caches_deleted, pruned.space_reclaimed)
+                Removed {
+                    heading: "build cache objects",
+                    deleted: pruned.caches_deleted,
+                    bytes: pruned.space_reclaimed,
+                }
             }
         })
     }

@@ -111,7 +111,7 @@ async fn checked(
     } else {
         let asks = flags.username.is_none() && flags.password.is_none();
         match if asks { credentials.get(&server)? } else { None } {
-            Some(known) => known,
+            Some(known) => (known.user, known.secret),
             None => {
                 let user = flags.username.map_or_else(|| terminal::ask("Username: "), Ok)?;
                 let password = flags.password.map_or_else(|| terminal::ask_hidden("Password: "), Ok)?;

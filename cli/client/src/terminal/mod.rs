@@ -12,10 +12,15 @@ use tokio::sync::mpsc;
 /// In bytes.
 const CHUNK: usize = 32 << 10;
 
-/// Rows and columns of the terminal at standard output; `None` when it is no terminal.
-pub fn size() -> Option<(u16, u16)> {
+pub struct Size {
+    pub rows: u16,
+    pub columns: u16,
+}
+
+/// The size of the terminal at standard output; `None` when it is no terminal.
+pub fn size() -> Option<Size> {
     let size = tcgetwinsize(io::stdout()).ok()?;
-    (size.ws_row > 0 && size.ws_col > 0).then_some((size.ws_row, size.ws_col))
+    (size.ws_row > 0 && size.ws_col > 0).then_some(Size { rows: size.ws_row, columns: size.ws_col })
 }
 
 /// Whether standard input is a terminal.

@@ -70,7 +70,7 @@ impl Session<'_> {
 
     /// Errors are ignored: a process that has ended, or has not started, has no terminal.
     async fn send_size(&self, client: &Client) {
-        if let Some((height, width)) = super::size() {
+        if let Some(super::Size { rows: height, columns: width }) = super::size() {
             let path = format!("{}/resize?h={height}&w={width}", self.object);
             let _ = client.call(Method::POST, &path, None).await;
         }

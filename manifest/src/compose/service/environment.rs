@@ -29,7 +29,7 @@ pub fn lines(
     }
     let mut locations = BTreeMap::new();
     if let Some(node) = environment {
-        for (name, value, location) in pairs(node, problems) {
+        for Assignment { name, value, location } in assignments(node, problems) {
             locations.insert(name.clone(), location);
             match value.or_else(|| value_of(&name, names.variables, location, problems)) {
                 Some(value) => drop(variables.insert(name, value)),
@@ -73,13 +73,19 @@ fn braces(line: String, location: SourceLocation, problems: &mut Problems) -> St
     line.replace("{{", "{{\"{{\"}}")
 }
 
-fn pairs(node: &Node, problems: &mut Problems) -> Vec<(String, Option<String>, SourceLocation)> {
+struct Assignment {
+    name: String,
+    value: Option<String>,
+    location: SourceLocation,
+}
+
+fn assignments(node: &Node, problems: &mut Problems) -> Vec<Assignment> {
     match &node.value {
         Value::Sequence(list) => {
             let item = |item: &std::rc::Rc<Node>, problems: &mut Problems| {
                 let line = text(item, "environment", problems);
                 let (name, value) = line.split_once('=').map_or((line.as_str(), None), |(n, v)| (n, Some(v)));
-                (name.to_owned(), value.map(str::to_owned), item.location)
+                Assignment { name: name.to_owned(), value: value.map(str::to_owned), location: item.location }
             };
             list.iter().map(|i| item(i, problems)).collect()
         }
@@ -87,7 +93,7 @@ fn pairs(node: &Node, problems: &mut Problems) -> Vec<(String, Option<String>, S
             .iter()
             .map(|e| {
                 let value = (!e.value.is_null()).then(|| text(&e.value, "a variable", problems));
-                (e.key.clone(), value, e.location)
+                Assignment { name: e.key.clone(), value, location: e.location }
             })
             .collect(),
     }
@@ -124,7 +130,7 @@ fn from_files(node: &Node, names: &Names<'_>, problems: &mut Problems) -> BTreeM
             continue;
         }
         let file = EnvFile { path: Path::new(&path), is_raw, named_at: item.location };
-        match file.read_in((names.scope.options, names.scope.disk), names.variables, &mut variables, problems) {
+        match file.read_in(names.scope.options, names.scope.disk, names.variables, &mut variables, problems) {
             Ok(()) => {}
             Err(error) if !is_required && error.kind() == std::io::ErrorKind::NotFound => {
                 problems.references_at(item.location).lacks_file = true;

@@ -10,13 +10,19 @@ use crate::yaml::{Node, Value};
 /// Stands for the address of the task's node (moby `daemon/container_operations.go`). The node replaces it.
 const HOST_GATEWAY: &str = "host-gateway";
 
+struct ExtraHost {
+    name: String,
+    address: String,
+    location: SourceLocation,
+}
+
 /// Converts `NAME:IP` or `NAME=IP` to lines of `/etc/hosts`.
 pub fn read(node: &Node, problems: &mut Problems) -> Vec<String> {
-    let mut pairs = Vec::new();
+    let mut hosts = Vec::new();
     if let Value::Mapping(entries) = &node.value {
         for entry in entries {
             for address in texts(&entry.value, "extra_hosts", problems) {
-                pairs.push((entry.key.clone(), address, entry.value.location));
+                hosts.push(ExtraHost { name: entry.key.clone(), address, location: entry.value.location });
             }
         }
     } else {
@@ -24,13 +30,17 @@ pub fn read(node: &Node, problems: &mut Problems) -> Vec<String> {
             let line = text(item, "extra_hosts", problems);
             match line.split_once(['=', ':']) {
                 Some((name, address)) if !name.is_empty() => {
-                    pairs.push((name.to_owned(), address.to_owned(), item.location));
+                    hosts.push(ExtraHost {
+                        name: name.to_owned(),
+                        address: address.to_owned(),
+                        location: item.location,
+                    });
                 }
                 _ => problems.add(item.location, format!("an extra host is NAME:ADDRESS, not {line:?}")),
             }
         }
     }
-    let line = |(name, written, location): (String, String, SourceLocation)| {
+    let line = |ExtraHost { name, address: written, location }| {
         // `/etc/hosts` does not allow brackets around IPv6 addresses.
         let bare = written.strip_circumfix('[', ']').unwrap_or(&written).trim();
         if bare != HOST_GATEWAY && bare.parse::<IpAddr>().is_err() {
@@ -41,5 +51,5 @@ pub fn read(node: &Node, problems: &mut Problems) -> Vec<String> {
         }
         format!("{bare} {name}")
     };
-    pairs.into_iter().map(line).collect()
+    hosts.into_iter().map(line).collect()
 }

@@ -28,15 +28,23 @@ const FLAGS: [(&str, &str); 4] = [
     ("headers.stsincludesubdomains", "hsts-subdomains"),
     ("headers.stspreload", "hsts-preload"),
 ];
-/// Options that set a header of responses: to their own value, or if they are flags, to this one.
-const HEADERS: [(&str, &str, Option<&str>); 7] = [
-    ("headers.framedeny", "x-frame-options", Some("DENY")),
-    ("headers.contenttypenosniff", "x-content-type-options", Some("nosniff")),
-    ("headers.browserxssfilter", "x-xss-protection", Some("1; mode=block")),
-    ("headers.customframeoptionsvalue", "x-frame-options", None),
-    ("headers.contentsecuritypolicy", "content-security-policy", None),
-    ("headers.referrerpolicy", "referrer-policy", None),
-    ("headers.permissionspolicy", "permissions-policy", None),
+
+/// An option that sets a header of responses.
+struct HeaderOption {
+    option: &'static str,
+    name: &'static str,
+    /// The value that a flag sets. Other options set their own value.
+    fixed: Option<&'static str>,
+}
+
+const HEADERS: [HeaderOption; 7] = [
+    HeaderOption { option: "headers.framedeny", name: "x-frame-options", fixed: Some("DENY") },
+    HeaderOption { option: "headers.contenttypenosniff", name: "x-content-type-options", fixed: Some("nosniff") },
+    HeaderOption { option: "headers.browserxssfilter", name: "x-xss-protection", fixed: Some("1; mode=block") },
+    HeaderOption { option: "headers.customframeoptionsvalue", name: "x-frame-options", fixed: None },
+    HeaderOption { option: "headers.contentsecuritypolicy", name: "content-security-policy", fixed: None },
+    HeaderOption { option: "headers.referrerpolicy", name: "referrer-policy", fixed: None },
+    HeaderOption { option: "headers.permissionspolicy", name: "permissions-policy", fixed: None },
 ];
 /// Parts of the names of headers with credentials. Plans end up in the logs of CI jobs.
 const SECRET_NAMES: [&str; 6] = ["auth", "cookie", "key", "pass", "secret", "token"];
@@ -68,7 +76,7 @@ pub fn add<'a>(entry: &mut Entry, rule: &Rule<'_>, names: &'a str, all: &Section
         for (option, value) in middleware {
             if option == "chain.middlewares" {
                 waiting.extend(list(value).take(MAX_MIDDLEWARES + 1));
-            } else if translate(entry, rule, middleware, (option, value)).is_none() {
+            } else if translate(entry, rule, middleware, option, value).is_none() {
                 entry.lacks_guard |= foreign_guards::names_guard(option);
                 entry.lack(format!("{option} of the middleware {name}"));
             }
@@ -77,14 +85,14 @@ pub fn add<'a>(entry: &mut Entry, rule: &Rule<'_>, names: &'a str, all: &Section
 }
 
 /// `None` if a route has no such option. Values of `basicauth` are never printed.
-fn translate(entry: &mut Entry, rule: &Rule<'_>, all: &Section<'_>, (option, value): (&str, &str)) -> Option<()> {
+fn translate(entry: &mut Entry, rule: &Rule<'_>, all: &Section<'_>, option: &str, value: &str) -> Option<()> {
     let header = |name: &str, value: &str| json!({name: value});
     if let Some((_, own)) = RENAMED.iter().find(|(name, _)| *name == option) {
         let unit = if ["hsts", "cors-max-age"].contains(own) { "s" } else { "" };
         entry.set(own, format!("{}{unit}", value.trim()));
     } else if let Some((_, own)) = FLAGS.iter().find(|(name, _)| *name == option) {
         is_true(value).then(|| entry.set(own, true));
-    } else if let Some((_, name, fixed)) = HEADERS.iter().find(|(name, ..)| *name == option) {
+    } else if let Some(HeaderOption { name, fixed, .. }) = HEADERS.iter().find(|known| known.option == option) {
         let is_overridden = option == "headers.framedeny" && all.contains_key("headers.customframeoptionsvalue");
         if fixed.is_none() || (is_true(value) && !is_overridden) {
             entry.set("response-headers", header(name, fixed.unwrap_or(value)));

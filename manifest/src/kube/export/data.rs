@@ -20,9 +20,16 @@ use crate::stack::Content;
 pub struct Data {
     objects: BTreeMap<(FileKind, String, String), BTreeMap<String, DataEntry>>,
     /// The location of each config and secret, by (kind, namespace, name in the cluster).
-    locations: BTreeMap<(FileKind, String, String), (String, String)>,
+    locations: BTreeMap<(FileKind, String, String), DataLocation>,
     /// Names in the cluster, by the names that the manifests give them.
     pub in_cluster: InCluster,
+}
+
+/// A key of a ConfigMap or Secret.
+#[derive(Debug, Clone)]
+pub struct DataLocation {
+    pub object: String,
+    pub key: String,
 }
 
 #[derive(Debug, Clone)]
@@ -41,7 +48,7 @@ impl Data {
         namespace: &str,
         name: &str,
         path: &str,
-    ) -> (String, String) {
+    ) -> DataLocation {
         let whole = (kind, namespace.to_owned(), name.to_owned());
         if let Some(location) = self.locations.get(&whole) {
             return location.clone();
@@ -78,7 +85,7 @@ impl Data {
         } else {
             DataEntry { name: Some(name.to_owned()), content: None }
         };
-        let location = self.insert(kind, namespace, (object, key), entry);
+        let location = self.insert(kind, namespace, object, key, entry);
         self.locations.insert(whole, location.clone());
         location
     }
@@ -87,16 +94,17 @@ impl Data {
         &mut self,
         kind: FileKind,
         namespace: &str,
-        (object, key): (String, String),
+        object: String,
+        key: String,
         entry: DataEntry,
-    ) -> (String, String) {
+    ) -> DataLocation {
         let mut name = object.clone();
         let mut number = 2;
         loop {
             let keys = self.objects.entry((kind, namespace.to_owned(), name.clone())).or_default();
             if !keys.contains_key(&key) {
                 keys.insert(key.clone(), entry);
-                return (name, key);
+                return DataLocation { object: name, key };
             }
             name = format!("{object}-{number}");
             number += 1;

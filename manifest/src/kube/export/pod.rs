@@ -9,6 +9,7 @@ use skep_proto::model::pod::Role;
 use skep_proto::model::task::{Placement, RestartCondition};
 use skep_proto::model::{ContainerSpec, ServiceSpec};
 
+use super::data::DataLocation;
 use super::names::{Origin, object_name};
 use super::reach::WorkloadEndpoint;
 use super::{Writer, container, put, seconds};
@@ -126,7 +127,7 @@ impl Writer<'_> {
         let configs = container.configs.iter().map(|c| (FileKind::Config, &c.name, c.file.as_ref()));
         for (kind, name, file) in secrets.chain(configs) {
             let Some(file) = file else { continue };
-            let (object, key) = self.data.location(self.from, kind, &origin.namespace, name, &file.name);
+            let DataLocation { object, key } = self.data.location(self.from, kind, &origin.namespace, name, &file.name);
             // Relative names of secrets start at `/run/secrets`, those of configs at the root.
             let path = match (kind, file.name.starts_with('/')) {
                 (_, true) => file.name.clone(),

@@ -59,7 +59,7 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
     for (key, value) in &meta.annotations {
         let refuse = |problems: &mut Problems, why| problems.add(meta.location, format!("the annotation {key} {why}"));
         let Some(name) = key.strip_prefix(NGINX) else {
-            options.read_foreign((key, value), meta, problems);
+            options.read_foreign(key, value, meta, problems);
             continue;
         };
         if let Some(outcome) = filters::read(name, nginx, &mut options.route) {
@@ -114,7 +114,7 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
 
 impl Options {
     /// For an annotation that is not of ingress-nginx.
-    fn read_foreign(&mut self, (key, value): (&str, &str), meta: &Meta, problems: &mut Problems) {
+    fn read_foreign(&mut self, key: &str, value: &str, meta: &Meta, problems: &mut Problems) {
         let why = match key.strip_prefix(TRAEFIK) {
             Some("router.tls") => return self.has_tls |= value.eq_ignore_ascii_case("true"),
             Some("router.entrypoints") => {

@@ -3,16 +3,25 @@
 use skep_proto::model::Labels;
 use skep_proto::model::route::filters::forward_auth::ForwardAuth;
 
-/// ingress-nginx's defaults, by option and annotation.
-const CORS: [(&str, &str, &str); 4] = [
-    ("cors-origins", "cors-allow-origin", "*"),
-    ("cors-methods", "cors-allow-methods", "GET,PUT,POST,DELETE,PATCH,OPTIONS"),
-    (
-        "cors-headers",
-        "cors-allow-headers",
-        "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization",
-    ),
-    ("cors-expose", "cors-expose-headers", ""),
+struct CorsOption {
+    option: &'static str,
+    annotation: &'static str,
+    /// ingress-nginx's default.
+    default: &'static str,
+}
+
+const CORS_HEADERS: &str =
+    "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+
+const CORS: [CorsOption; 4] = [
+    CorsOption { option: "cors-origins", annotation: "cors-allow-origin", default: "*" },
+    CorsOption {
+        option: "cors-methods",
+        annotation: "cors-allow-methods",
+        default: "GET,PUT,POST,DELETE,PATCH,OPTIONS",
+    },
+    CorsOption { option: "cors-headers", annotation: "cors-allow-headers", default: CORS_HEADERS },
+    CorsOption { option: "cors-expose", annotation: "cors-expose-headers", default: "" },
 ];
 const BURST_MULTIPLIER: u32 = 5;
 /// Each with the annotation whose translation reads it.
@@ -62,7 +71,7 @@ pub fn read<'a>(name: &str, nginx: impl Fn(&str) -> &'a str, route: &mut Labels)
         ("auth-signin", url) => set("forward-auth-sign-in", url),
         ("auth-response-headers", names) => set("forward-auth-headers", names),
         ("enable-cors", "true") => {
-            CORS.iter().for_each(|(option, annotation, default)| set(option, or(annotation, default)));
+            CORS.iter().for_each(|cors| set(cors.option, or(cors.annotation, cors.default)));
             set("cors-max-age", &format!("{}s", or("cors-max-age", "1728000")));
             // Browsers never send credentials where all origins are allowed.
             set(
@@ -97,13 +106,20 @@ pub fn read<'a>(name: &str, nginx: impl Fn(&str) -> &'a str, route: &mut Labels)
     Some(Outcome::Followed)
 }
 
-/// The Service's name and namespace, and the rest of a URL like `http://NAME.NAMESPACE.svc.cluster.local:9091/PATH`.
-pub fn service_in(url: &str) -> Option<(&str, &str, &str)> {
+pub struct ServiceUrl<'a> {
+    pub name: &'a str,
+    pub namespace: &'a str,
+    /// The rest of the URL.
+    pub target: &'a str,
+}
+
+/// Splits a URL like `http://NAME.NAMESPACE.svc.cluster.local:9091/PATH`.
+pub fn service_in(url: &str) -> Option<ServiceUrl<'_>> {
     let (_, rest) = url.split_once("://")?;
     let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let host = authority.split(':').next()?.trim_end_matches('.');
     let (name, namespace) = host.trim_suffix(".cluster.local").strip_suffix(".svc")?.split_once('.')?;
-    Some((name, namespace, if target.is_empty() { "/" } else { target }))
+    Some(ServiceUrl { name, namespace, target: if target.is_empty() { "/" } else { target } })
 }
 
 /// `number` returns an annotation, or `0`.

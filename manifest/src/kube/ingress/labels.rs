@@ -211,7 +211,7 @@ impl<'a> Resolver<'a> {
         let Some(port) = service.and_then(|service| rule.port_of(service)) else {
             return Err(lacks(rule.location, &format!("Service {} with this port", rule.service), problems));
         };
-        let labels = self.labels((ingress, main), rule, name, problems)?;
+        let labels = self.labels(ingress, main, rule, name, problems)?;
         let whole = ingress.route(rule, name, 80).into_iter().chain(labels.clone()).collect();
         route::read(&whole)
             .inspect_err(|why| problems.add_missing(rule.location, why))
@@ -237,7 +237,8 @@ impl<'a> Resolver<'a> {
     /// Those that depend on other objects. A canary has the guards of its main Ingress, as in ingress-nginx.
     fn labels(
         &mut self,
-        (ingress, main): (&Ingress, &Ingress),
+        ingress: &Ingress,
+        main: &Ingress,
         rule: &Rule,
         name: &str,
         problems: &mut Problems,
@@ -277,7 +278,7 @@ impl<'a> Resolver<'a> {
 
     /// For the URL of a Service: that of the workload with its name. The port is the one of that workload's route.
     fn authenticator(&self, url: &str) -> Option<String> {
-        let (name, namespace, target) = filters::service_in(url)?;
+        let filters::ServiceUrl { name, namespace, target } = filters::service_in(url)?;
         let is_here = self.objects.services.iter().any(|own| own.meta.namespace == namespace && own.meta.name == name);
         Some(format!("http://{}{target}", cluster_name(if is_here { self.stack } else { namespace }, namespace, name)))
     }
@@ -305,9 +306,9 @@ impl<'a> Resolver<'a> {
     fn secret(&mut self, namespace: &str, object: &str, entry: &str, problems: &mut Problems) -> Option<String> {
         let data = self.objects.data(FileKind::Secret, namespace, object)?;
         let (content, location) = data.values.get(entry).filter(|(content, _)| !content.0.is_empty())?;
-        check_size(FileKind::Secret, content, (object, entry), *location, problems).then_some(())?;
+        check_size(FileKind::Secret, content, object, entry, *location, problems).then_some(())?;
         let own_name = data.names.get(entry).cloned();
-        let file = declared_file((FileKind::Secret, self.stack), (namespace, object, entry), own_name, *location);
+        let file = declared_file(FileKind::Secret, self.stack, namespace, object, entry, own_name, *location);
         let name = file.name.clone();
         self.files.entry(name.clone()).or_insert_with(|| DeclaredFile { content: Some((**content).clone()), ..file });
         Some(name)

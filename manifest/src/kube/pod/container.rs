@@ -12,7 +12,7 @@ use skep_proto::reference::Parts;
 
 use super::env::{self, Environment};
 use super::resources;
-use super::volume::Volumes;
+use super::volume::{MountInputs, Volumes};
 use super::{ContainerPort, Context, Pod, details, escaped, part, probe, security, unescaped};
 use crate::decode::{boolean, entries, items, text, texts, unknown_key};
 use crate::kube::service::port_number;
@@ -101,8 +101,9 @@ pub fn read(
     // Resources, ports and variables come first, because other fields refer to them.
     let amounts = of("resources").map_or_else(Default::default, |node| resources::read(node, is_docker, problems));
     let own_ports = of("ports").map(|node| ports(node, pod, problems)).unwrap_or_default();
-    let lists = (of("envFrom").map(|node| &**node), of("env").map(|node| &**node));
-    let (environment, is_resolved) = variables(lists, context, &amounts, &mut container, problems);
+    let env_from = of("envFrom").map(|node| &**node);
+    let env = of("env").map(|node| &**node);
+    let (environment, is_resolved) = variables(env_from, env, context, &amounts, &mut container, problems);
     // The node expands references to variables that it resolves.
     let known = is_resolved.then_some(&environment);
     for field in fields {
@@ -119,7 +120,8 @@ pub fn read(
             "args" => container.args = words(value, known, context, problems),
             "workingDir" => container.dir = text(value, "workingDir", problems),
             "volumeMounts" => {
-                shared.volumes.mount(value, context, (shared.security.fs_group, known), &mut container, uses, problems);
+                let inputs = MountInputs { gid: shared.security.fs_group, known };
+                shared.volumes.mount(value, context, inputs, &mut container, uses, problems);
             }
             "livenessProbe" => {
                 part(&mut container).liveness = probe::read(value, "livenessProbe", &own_ports, problems)
@@ -151,7 +153,8 @@ pub fn read(
     security::container(
         of("securityContext").map(|node| &**node),
         node.location,
-        (shared.security, context.has_details()),
+        shared.security,
+        context.has_details(),
         &mut container,
         problems,
     );
@@ -164,7 +167,7 @@ pub fn read(
     }
     let by_default = if is_docker { None } else { default_pull(&container.image) };
     let own = part(&mut container);
-    own.limits = resources::limits(&amounts.1);
+    own.limits = resources::limits(&amounts.limits);
     if own.role == Role::Init && (own.liveness.is_some() || own.readiness.is_some() || own.startup.is_some()) {
         problems.add(
             node.location,
@@ -184,22 +187,23 @@ pub fn read(
     } else {
         container.labels.insert(crate::stack::IMAGE_LABEL.to_owned(), container.image.clone());
     }
-    uses.requests.push(amounts.0);
+    uses.requests.push(amounts.requests);
     pod.ports.extend(own_ports);
     Some(container)
 }
 
 /// Reads `envFrom` and `env`. Returns the variables that are known now, and whether those are all.
 fn variables(
-    (from, own): (Option<&Node>, Option<&Node>),
+    from: Option<&Node>,
+    own: Option<&Node>,
     context: &Context<'_>,
-    amounts: &env::Amounts,
+    amounts: &resources::Amounts,
     container: &mut ContainerSpec,
     problems: &mut Problems,
 ) -> (Environment, bool) {
     let mut environment = Environment::default();
     if context.has_details() && env::has_references(from, own) {
-        details::of(container).variables = env::unresolved((from, own), context, amounts, &mut environment, problems);
+        details::of(container).variables = env::unresolved(from, own, context, amounts, &mut environment, problems);
         return (environment, false);
     }
     if let Some(node) = from {

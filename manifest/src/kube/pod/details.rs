@@ -80,7 +80,8 @@ impl Common {
     pub fn complete(
         mut self,
         pod: &mut Pod,
-        (of_volumes, has_names): (&[Vec<Selector>], bool),
+        of_volumes: &[Vec<Selector>],
+        has_names: bool,
         gid: Option<u32>,
         context: &Context<'_>,
     ) {

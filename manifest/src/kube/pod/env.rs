@@ -7,14 +7,11 @@ use skep_proto::model::kube::variables::is_variable;
 
 use super::context::COMPLETION_INDEX;
 use super::quantity;
-use super::resources::Amount;
+use super::resources::Amounts;
 use super::{Context, escaped};
 use crate::decode::{boolean, entries, items, text, unknown_key};
 use crate::problem::{Problems, SourceLocation};
 use crate::yaml::{Entry, Node, Value};
-
-/// Requests and limits of the container, for `resourceFieldRef`.
-pub type Amounts = (Amount, Amount);
 
 /// Reads `envFrom`, which `env` overrides regardless of their order.
 pub fn from(node: &Node, context: &Context<'_>, environment: &mut Environment, problems: &mut Problems) {
@@ -244,7 +241,7 @@ pub fn resource_of(
             _ => unknown_key(field, "resourceFieldRef", &["resource", "divisor", "containerName"], problems),
         }
     }
-    let Some((requests, limits)) = amounts else {
+    let Some(Amounts { requests, limits }) = amounts else {
         problems.add(node.location, "containerName must name a container of the pod");
         return None;
     };
@@ -299,7 +296,8 @@ pub fn has_references(from: Option<&Node>, env: Option<&Node>) -> bool {
 
 /// Reads `envFrom` and `env` for the node to resolve. `literals` gets the variables whose values are written out.
 pub fn unresolved(
-    (from, env): (Option<&Node>, Option<&Node>),
+    from: Option<&Node>,
+    env: Option<&Node>,
     context: &Context<'_>,
     amounts: &Amounts,
     literals: &mut Environment,

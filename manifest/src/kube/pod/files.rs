@@ -21,8 +21,9 @@ pub struct File {
     pub path: String,
     pub mode: u32,
     pub kind: FileKind,
-    /// (name of the object, key).
-    pub of: (String, String),
+    /// The name of the object that it comes from.
+    pub object: String,
+    pub key: String,
     /// The `fieldPath` that it shows; empty for other content.
     pub field: String,
     /// Name in the cluster, if the object gives one.
@@ -66,7 +67,6 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
     };
     let file = |path: &str, key: &str, mode: u32, location: SourceLocation| {
         let content = data.values.get(key).map(|(content, _)| content.clone());
-        let of = (name.clone(), key.to_owned());
         let named = data.names.get(key).cloned();
         let is_known = content.is_some() || named.is_some();
         is_known.then(|| File {
@@ -74,7 +74,8 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
             path: path.to_owned(),
             mode,
             kind,
-            of,
+            object: name.clone(),
+            key: key.to_owned(),
             name: named,
             content,
             is_template: false,
@@ -90,7 +91,7 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
     };
     let mut files = Vec::new();
     for item in items(&chosen, "items", problems) {
-        let (key, path, mode) = key_to_path(item, default, problems);
+        let KeyToPath { key, path, mode } = key_to_path(item, default, problems);
         match file(&path, &key, mode, item.location) {
             Some(file) => files.push(file),
             None if optional => {}
@@ -100,7 +101,13 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
     files
 }
 
-pub fn key_to_path(node: &Node, default: u32, problems: &mut Problems) -> (String, String, u32) {
+pub struct KeyToPath {
+    pub key: String,
+    pub path: String,
+    pub mode: u32,
+}
+
+pub fn key_to_path(node: &Node, default: u32, problems: &mut Problems) -> KeyToPath {
     let mut key = String::new();
     let mut path = String::new();
     let mut bits = default;
@@ -112,7 +119,7 @@ pub fn key_to_path(node: &Node, default: u32, problems: &mut Problems) -> (Strin
             _ => unknown_key(field, "an item", &["key", "path", "mode"], problems),
         }
     }
-    (key, path, bits)
+    KeyToPath { key, path, mode: bits }
 }
 
 /// Reads a path that must stay inside the volume.
@@ -180,7 +187,8 @@ pub fn downward(node: &Node, mut default: u32, context: &Context<'_>, problems: 
                         path,
                         mode: bits,
                         kind: FileKind::Config,
-                        of: (format!("{}-pod", context.owner.name), key),
+                        object: format!("{}-pod", context.owner.name),
+                        key,
                         name: None,
                         is_template: content.contains("{{"),
                         content: Some(Rc::new(Content(content.into_bytes()))),

@@ -3,7 +3,7 @@
 use skep_proto::model::FileKind;
 use skep_proto::model::kube::details::{ACCOUNT_FOLDER, DataRef, Folder, PodField, Projection, ProjectionKind};
 
-use super::files::{self, MODE, key_to_path, mode, relative};
+use super::files::{self, KeyToPath, MODE, key_to_path, mode, relative};
 use super::{Context, env};
 use crate::decode::{boolean, entries, items, parsed, text, unknown_key};
 use crate::problem::Problems;
@@ -100,24 +100,25 @@ fn of_data(node: &Node, is_secret: bool, mode: u32, context: &Context<'_>, probl
     let kind = if is_secret { FileKind::Secret } else { FileKind::Config };
     let data = context.objects.data(kind, &context.owner.namespace, &from.name);
     if data.is_none() && !is_secret && from.name == ROOTS {
-        let (_, path, mode) = chosen.pop().unwrap_or((String::new(), "ca.crt".to_owned(), mode));
+        let default = KeyToPath { key: String::new(), path: "ca.crt".to_owned(), mode };
+        let KeyToPath { path, mode, .. } = chosen.pop().unwrap_or(default);
         return vec![Projection { kind: ProjectionKind::Roots, path, mode, ..Projection::default() }];
     }
-    let lacks = |(key, ..): &&(String, String, u32)| {
+    let lacks = |KeyToPath { key, .. }: &&KeyToPath| {
         data.is_some_and(|data| !data.values.contains_key(key) && !data.names.contains_key(key))
     };
     match (data, chosen.iter().find(lacks)) {
         _ if from.optional => {}
         (None, _) => context.lacks_data(node.location, env::missing(kind, &from.name, context), problems),
-        (_, Some((key, ..))) => {
+        (_, Some(KeyToPath { key, .. })) => {
             context.lacks_data(node.location, format!("{} has no key {key:?}", from.name), problems)
         }
         (Some(_), None) => {}
     }
     if chosen.is_empty() {
-        chosen.push((String::new(), String::new(), mode));
+        chosen.push(KeyToPath { key: String::new(), path: String::new(), mode });
     }
-    let file = |(value, path, mode)| Projection {
+    let file = |KeyToPath { key: value, path, mode }| Projection {
         kind: ProjectionKind::Data,
         path,
         mode,

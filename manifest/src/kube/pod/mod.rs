@@ -196,7 +196,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
             }
             "affinity" => {
                 let details = common.as_mut().map(|common| &mut common.details);
-                pod.avoids = placement::affinity(value, context, (&mut pod.placement, details), problems);
+                pod.avoids = placement::affinity(value, context, &mut pod.placement, details, problems);
             }
             "topologySpreadConstraints" => placement::spread(value, &mut pod.placement, problems),
             // Taints concern only pods with details.
@@ -253,7 +253,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
         problems.add(spec.location, "a pod needs at least one container under containers");
     }
     if let Some(common) = common {
-        common.complete(&mut pod, (&volumes.affinity, has_names), security.fs_group, context);
+        common.complete(&mut pod, &volumes.affinity, has_names, security.fs_group, context);
     }
     pod.resources = resources::whole(&pod.containers, uses);
     if let (true, [only]) = (is_docker, pod.containers.as_mut_slice()) {

@@ -96,7 +96,8 @@ pub fn node_terms(node: &Node, problems: &mut Problems) -> Vec<Selector> {
 pub fn affinity(
     node: &Node,
     context: &Context<'_>,
-    (placement, mut details): (&mut Placement, Option<&mut PodDetails>),
+    placement: &mut Placement,
+    mut details: Option<&mut PodDetails>,
     problems: &mut Problems,
 ) -> Vec<WeightedTerm> {
     for field in entries(node, "affinity", problems) {
@@ -106,7 +107,7 @@ pub fn affinity(
             "nodeAffinity" => node_affinity(value, placement, details.map(|pod| &mut pod.affinity), problems),
             "podAffinity" => pod_affinity(value, context, details.map(|pod| &mut pod.pod_affinity), problems),
             "podAntiAffinity" => {
-                anti_affinity(value, context, (placement, details.map(|pod| &mut pod.pod_anti_affinity)), problems);
+                anti_affinity(value, context, placement, details.map(|pod| &mut pod.pod_anti_affinity), problems);
             }
             _ => unknown_key(field, "affinity", &["nodeAffinity", "podAffinity", "podAntiAffinity"], problems),
         }
@@ -200,7 +201,8 @@ fn pod_affinity(node: &Node, context: &Context<'_>, mut terms: Option<&mut Vec<P
 fn anti_affinity(
     node: &Node,
     context: &Context<'_>,
-    (placement, mut terms): (&mut Placement, Option<&mut Vec<PodTerm>>),
+    placement: &mut Placement,
+    mut terms: Option<&mut Vec<PodTerm>>,
     problems: &mut Problems,
 ) {
     let own = &context.meta.labels;

@@ -32,8 +32,15 @@ fn kind_of(name: &str) -> String {
     name.trim_prefix(PLAIN_DOMAIN).replace('/', "-")
 }
 
-/// Reads `resources` as (requests, limits). Missing requests equal the limits, except with Docker's defaults.
-pub fn read(node: &Node, is_docker: bool, problems: &mut Problems) -> (Amount, Amount) {
+/// The resources of a container.
+#[derive(Clone, Default)]
+pub struct Amounts {
+    pub requests: Amount,
+    pub limits: Amount,
+}
+
+/// Reads `resources`. Missing requests equal the limits, except with Docker's defaults.
+pub fn read(node: &Node, is_docker: bool, problems: &mut Problems) -> Amounts {
     let mut requests = None;
     let mut limits = Amount::default();
     for field in entries(node, "resources", problems) {
@@ -54,7 +61,7 @@ pub fn read(node: &Node, is_docker: bool, problems: &mut Problems) -> (Amount, A
         }
     }
     if is_docker {
-        return (requests, limits);
+        return Amounts { requests, limits };
     }
     if requests.nano_cpus == 0 {
         requests.nano_cpus = limits.nano_cpus;
@@ -62,7 +69,7 @@ pub fn read(node: &Node, is_docker: bool, problems: &mut Problems) -> (Amount, A
     if requests.memory == 0 {
         requests.memory = limits.memory;
     }
-    (requests, limits)
+    Amounts { requests, limits }
 }
 
 fn amount(node: &Node, what: &str, problems: &mut Problems) -> Amount {

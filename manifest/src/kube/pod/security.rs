@@ -100,7 +100,8 @@ const UNREAD_CONTAINER_KEYS: UnreadKeys<'_> = UnreadKeys {
 pub fn container(
     node: Option<&Node>,
     location: SourceLocation,
-    (pod, has_details): (&Pod, bool),
+    pod: &Pod,
+    has_details: bool,
     container: &mut ContainerSpec,
     problems: &mut Problems,
 ) {

@@ -10,6 +10,7 @@ use skep_proto::model::container::{BindOptions, Driver, Mount, MountKind, TmpfsO
 use skep_proto::model::kube::details::Projection;
 use skep_proto::model::kube::selector::Selector;
 
+pub use self::mounts::MountInputs;
 use super::files::{File, MODE, downward, of_data, projected};
 use super::{Context, folder, placement, quantity};
 use crate::decode::{boolean, entries, items, text, unknown_key};

@@ -21,8 +21,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
     let mut selector = None;
-    let mut missing = Amount::Pods(1);
-    let mut surge = Amount::Pods(0);
+    let mut bounds = Bounds::DEFAULT;
     let mut ready = None;
     for field in entries(spec, "a DaemonSet", problems) {
         let value = &field.value;
@@ -33,7 +32,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 let seconds: Option<u32> = parsed(value, "minReadySeconds", "a number of seconds", problems);
                 ready = seconds.filter(|n| *n > 0).map(|n| Duration::from_secs(n.into()));
             }
-            "updateStrategy" => (missing, surge) = strategy(value, &mut workload, problems),
+            "updateStrategy" => bounds = strategy(value, &mut workload, problems),
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
@@ -42,23 +41,33 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
         None => problems.add(spec.location, "a DaemonSet needs a selector"),
     }
     workload.mode = ServiceMode::Global;
+    let Bounds { missing, surge } = bounds;
     let number = |amount| if let Amount::Pods(count) = amount { count } else { 1 };
     workload.update = Some(rollout(number(surge), number(missing), ready));
     workload.order.pace = Some(pace(surge, missing, ready));
     workload
 }
 
-fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> (Amount, Amount) {
-    let mut missing = Amount::Pods(1);
-    let mut surge = Amount::Pods(0);
+/// `maxUnavailable` and `maxSurge`.
+struct Bounds {
+    missing: Amount,
+    surge: Amount,
+}
+
+impl Bounds {
+    const DEFAULT: Self = Self { missing: Amount::Pods(1), surge: Amount::Pods(0) };
+}
+
+fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> Bounds {
+    let mut bounds = Bounds::DEFAULT;
     for field in entries(node, "updateStrategy", problems) {
         match field.key.as_str() {
             "type" => workload.read_strategy_type(&field.value, problems),
             "rollingUpdate" => {
                 for part in entries(&field.value, "rollingUpdate", problems) {
                     match part.key.as_str() {
-                        "maxUnavailable" => missing = amount(&part.value, problems),
-                        "maxSurge" => surge = amount(&part.value, problems),
+                        "maxUnavailable" => bounds.missing = amount(&part.value, problems),
+                        "maxSurge" => bounds.surge = amount(&part.value, problems),
                         _ => unknown_key(part, "rollingUpdate", &["maxUnavailable", "maxSurge"], problems),
                     }
                 }
@@ -66,5 +75,5 @@ fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> (A
             _ => unknown_key(field, "updateStrategy", &["type", "rollingUpdate"], problems),
         }
     }
-    (missing, surge)
+    bounds
 }

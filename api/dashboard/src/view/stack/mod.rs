@@ -121,22 +121,29 @@ fn missing(past: &Past) -> Html {
 }
 
 fn failures(past: &Past) -> Html {
-    // The first failure of each crash loop, the time of its last one, and how many followed.
-    let mut kinds = BTreeMap::<_, (&Failure, Timestamp, u64)>::new();
+    struct CrashLoop<'a> {
+        first: &'a Failure,
+        last: Timestamp,
+        /// How many failures followed the first.
+        more: u64,
+    }
+
+    let mut kinds = BTreeMap::<_, CrashLoop<'_>>::new();
     for failure in past.failures.iter().flat_map(|found| &found.failures) {
-        let more = |(_, last, more): &mut (_, Timestamp, u64)| {
-            *last = failure.at;
-            *more = more.saturating_add(failure.repeats).saturating_add(1);
+        let add = |known: &mut CrashLoop<'_>| {
+            known.last = failure.at;
+            known.more = known.more.saturating_add(failure.repeats).saturating_add(1);
         };
-        kinds.entry(failure.kind()).and_modify(more).or_insert((failure, failure.at, failure.repeats));
+        let new = CrashLoop { first: failure, last: failure.at, more: failure.repeats };
+        kinds.entry(failure.kind()).and_modify(add).or_insert(new);
     }
     let mut kinds: Vec<_> = kinds.into_values().collect();
-    kinds.sort_by_key(|(_, last, _)| std::cmp::Reverse(*last));
+    kinds.sort_by_key(|kind| std::cmp::Reverse(kind.last));
     html! {
         section #failures {
             h2 { "Failures" }
             @if let Err(error) = &past.failures { p.error { (error) } } @else if kinds.is_empty() { p.quiet { "No task has failed in this time." } }
-            @for (index, (first, last, more)) in kinds.iter().take(FAILURES).enumerate() {
+            @for (index, CrashLoop { first, last, more }) in kinds.iter().take(FAILURES).enumerate() {
                 details.release open[index == 0] {
                     summary {
                         i.cell.bad {} " " b { (task_name(&past.stack, &first.origin)) ": " (first.cause()) } " " (when(first.at))

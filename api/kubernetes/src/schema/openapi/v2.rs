@@ -15,12 +15,18 @@ pub const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+pr
 const STRATEGY: &str = "x-kubernetes-patch-strategy";
 const IDENTITY: &str = "x-kubernetes-group-version-kind";
 
+struct FieldStrategy {
+    message: &'static str,
+    field: &'static str,
+    strategy: &'static str,
+}
+
 /// The fields with further strategies than `fields.txt` has. kubectl computes its patches from them.
-const STRATEGIES: [(&str, &str, &str); 4] = [
-    ("apps/v1.DeploymentSpec", "strategy", "retainKeys"),
-    ("policy/v1.PodDisruptionBudgetSpec", "selector", "replace"),
-    ("v1.PodSpec", "resourceClaims", "merge,retainKeys"),
-    ("v1.PodSpec", "volumes", "merge,retainKeys"),
+const STRATEGIES: [FieldStrategy; 4] = [
+    FieldStrategy { message: "apps/v1.DeploymentSpec", field: "strategy", strategy: "retainKeys" },
+    FieldStrategy { message: "policy/v1.PodDisruptionBudgetSpec", field: "selector", strategy: "replace" },
+    FieldStrategy { message: "v1.PodSpec", field: "resourceClaims", strategy: "merge,retainKeys" },
+    FieldStrategy { message: "v1.PodSpec", field: "volumes", strategy: "merge,retainKeys" },
 ];
 
 pub fn document(world: &World, custom: &[Kind]) -> Value {
@@ -49,7 +55,7 @@ fn builtin() -> Map<String, Value> {
             schema["properties"][field][STRATEGY] = json!("merge");
             keys.iter().for_each(|key| schema["properties"][field]["x-kubernetes-patch-merge-key"] = json!(key));
         }
-        for (_, field, strategy) in STRATEGIES.iter().filter(|(of, ..)| of == name) {
+        for FieldStrategy { field, strategy, .. } in STRATEGIES.iter().filter(|one| one.message == *name) {
             schema["properties"][field][STRATEGY] = json!(strategy);
         }
     }

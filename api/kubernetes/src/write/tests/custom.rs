@@ -31,7 +31,7 @@ fn object(spec: Value) -> Value {
 }
 
 fn stored(cluster: &Cluster) -> Value {
-    let kind = Definitions::default().find(&cluster.world(), ("example.test", "v1", "services"));
+    let kind = Definitions::default().find(&cluster.world(), "example.test", "v1", "services");
     kind.and_then(|kind| cluster.world().get(&kind, "shop", "a")).unwrap_or_default()
 }
 

@@ -99,7 +99,8 @@ pub async fn execute(
     let created: ExecCreated =
         parse(&client.post(&format!("/containers/{}/exec", encode(container)), &request).await?)?;
     let path = format!("/exec/{}", created.id);
-    let console_size = if flags.tty && !flags.detach { terminal::size().map(Into::into) } else { None };
+    let console_size =
+        if flags.tty && !flags.detach { terminal::size().map(|size| [size.rows, size.columns]) } else { None };
     let start = ExecStart { detach: flags.detach, tty: flags.tty, console_size };
     if flags.detach {
         client.post(&format!("{path}/start"), &start).await?;

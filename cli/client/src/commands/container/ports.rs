@@ -19,15 +19,15 @@ pub fn publish(bindings: &mut BTreeMap<String, Option<Vec<PortBinding>>>, text: 
         None => ("", rest),
     };
     let wrong = || format!("invalid port specification: {text:?}");
-    let (first, last) = range(container).with_context(wrong)?;
+    let PortRange { low: first, high: last } = range(container).with_context(wrong)?;
     let count = last - first;
-    let hosts: Option<(u16, u16)> = if host.is_empty() { None } else { Some(range(host).with_context(wrong)?) };
+    let hosts = if host.is_empty() { None } else { Some(range(host).with_context(wrong)?) };
     for offset in 0..=count {
         let host_port = match hosts {
             None => String::new(),
-            Some((low, high)) if high - low == count => (low + offset).to_string(),
+            Some(PortRange { low, high }) if high - low == count => (low + offset).to_string(),
             // One container port with a range of host ports: the daemon chooses.
-            Some((low, high)) if count == 0 => format!("{low}-{high}"),
+            Some(PortRange { low, high }) if count == 0 => format!("{low}-{high}"),
             Some(_) => bail!("invalid ranges specified for container and host Ports: {container} and {host}"),
         };
         let list = bindings.entry(format!("{}/{protocol}", first + offset)).or_default();
@@ -36,13 +36,19 @@ pub fn publish(bindings: &mut BTreeMap<String, Option<Vec<PortBinding>>>, text: 
     Ok(())
 }
 
+#[derive(Clone, Copy)]
+struct PortRange {
+    low: u16,
+    high: u16,
+}
+
 /// Parses `80` or `80-90`.
-fn range(text: &str) -> anyhow::Result<(u16, u16)> {
+fn range(text: &str) -> anyhow::Result<PortRange> {
     let (low, high) = text.split_once('-').unwrap_or((text, text));
     let low: u16 = low.parse()?;
     let high: u16 = high.parse()?;
     ensure!(0 < low && low <= high, "invalid range specified for port: {text}");
-    Ok((low, high))
+    Ok(PortRange { low, high })
 }
 
 /// Parses `--expose`: names like `80/tcp`, one for each port of a range.
@@ -51,7 +57,7 @@ fn range(text: &str) -> anyhow::Result<(u16, u16)> {
 /// When the text is invalid.
 pub fn exposed(text: &str) -> anyhow::Result<Vec<String>> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (low, high) = range(ports).with_context(|| format!("invalid range format for --expose: {text}"))?;
+    let PortRange { low, high } = range(ports).with_context(|| format!("invalid range format for --expose: {text}"))?;
     Ok((low..=high).map(|port| format!("{port}/{protocol}")).collect())
 }
 

@@ -220,7 +220,7 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let mut table = Table::new(&headings);
     for image in &images {
         let id = short_id(&image.id, flags.no_trunc);
-        for (repository, tag, digest) in names_of(image) {
+        for ImageName { repository, tag, digest } in names_of(image) {
             let created = format!("{} ago", duration(now - image.created));
             let size = size(image.size);
             if flags.quiet {
@@ -242,27 +242,38 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Repository, tag and digest for each name of an image.
-fn names_of(image: &ImageSummary) -> Vec<(String, String, String)> {
+struct ImageName {
+    repository: String,
+    tag: String,
+    digest: String,
+}
+
+fn names_of(image: &ImageSummary) -> Vec<ImageName> {
     let tagged = &image.repo_tags;
     let digests = &image.repo_digests;
     let digest_of = |repository: &str| {
         let found = digests.iter().filter_map(|d| d.split_once('@')).find(|(name, _)| *name == repository);
         found.map_or("<none>".to_owned(), |(_, digest)| digest.to_owned())
     };
-    let names = tagged
-        .iter()
-        .filter_map(|t| t.rsplit_once(':'))
-        .map(|(repository, tag)| (repository.to_owned(), tag.to_owned(), digest_of(repository)));
+    let names = tagged.iter().filter_map(|t| t.rsplit_once(':')).map(|(repository, tag)| ImageName {
+        repository: repository.to_owned(),
+        tag: tag.to_owned(),
+        digest: digest_of(repository),
+    });
     let names: Vec<_> = names.collect();
     if !names.is_empty() {
         return names;
     }
     let untagged = digests.iter().filter_map(|d| d.split_once('@'));
-    let untagged: Vec<_> =
-        untagged.map(|(name, digest)| (name.to_owned(), "<none>".to_owned(), digest.to_owned())).collect();
+    let untagged: Vec<_> = untagged
+        .map(|(name, digest)| ImageName {
+            repository: name.to_owned(),
+            tag: "<none>".to_owned(),
+            digest: digest.to_owned(),
+        })
+        .collect();
     let none = || "<none>".to_owned();
-    if untagged.is_empty() { vec![(none(), none(), none())] } else { untagged }
+    if untagged.is_empty() { vec![ImageName { repository: none(), tag: none(), digest: none() }] } else { untagged }
 }
 
 async fn rm(flags: RmFlags, client: &Client) -> anyhow::Result<()> {

@@ -23,7 +23,8 @@ use crate::output::format::Format;
 use crate::output::table::Table;
 
 /// The managers take several steps from a policy to a standby, and nodes report between them.
-const SETTLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const SETTLE_SHORT: Duration = Duration::from_secs(1);
+const SETTLE_LONG: Duration = Duration::from_secs(5);
 
 /// Options that are not given stay as they are; an empty value undoes one.
 #[derive(Debug, Args)]
@@ -171,14 +172,14 @@ async fn until_in_force(client: &Client, stack: &str) -> anyhow::Result<Exposure
         let copying =
             exposure.data.iter().find(|one| one.obstacle == Some(Obstacle::Copying)).and_then(Exposed::explanation);
         let is_due =
-            wants_backups(exposure) && exposure.points.history.scheduled_since.0 == 0 && began.elapsed() < SETTLE.1;
+            wants_backups(exposure) && exposure.points.history.scheduled_since.0 == 0 && began.elapsed() < SETTLE_LONG;
         if let Some(text) = copying.or_else(|| exposure.points.running().map(Job::activity)) {
             quiet_since = Instant::now();
             return Some(text);
         }
         let may_change =
             exposure.data.iter().any(|one| matches!(one.obstacle, Some(Obstacle::NoNode | Obstacle::Apart)));
-        (is_due || quiet_since.elapsed() < if may_change { SETTLE.1 } else { SETTLE.0 })
+        (is_due || quiet_since.elapsed() < if may_change { SETTLE_LONG } else { SETTLE_SHORT })
             .then(|| "checking the copies".to_owned())
     })
     .await

@@ -15,13 +15,20 @@ use crate::kube::uses::Uses;
 use crate::problem::{Problems, SourceLocation};
 use crate::yaml::Node;
 
+pub struct MountInputs<'a> {
+    /// The group of the pod's volumes.
+    pub gid: Option<u32>,
+    /// The container's variables, if their values are known.
+    pub known: Option<&'a Environment>,
+}
+
 impl Volumes {
-    /// Reads `volumeMounts` of a container. `gid` is the group of the pod's volumes.
+    /// Reads `volumeMounts` of a container.
     pub fn mount(
         &mut self,
         node: &Node,
         context: &Context<'_>,
-        (gid, known): (Option<u32>, Option<&Environment>),
+        MountInputs { gid, known }: MountInputs<'_>,
         container: &mut ContainerSpec,
         uses: &mut Uses,
         problems: &mut Problems,
@@ -127,7 +134,7 @@ impl VolumeMount {
                 mount.source.len() + options.chain(labels).map(|(key, value)| key.len() + value.len()).sum::<usize>()
             }
             Volume::Files(files) if self.sub_path.is_empty() => {
-                files.iter().map(|file| self.target.len() + file.path.len() + file.of.0.len() + file.of.1.len()).sum()
+                files.iter().map(|file| self.target.len() + file.path.len() + file.object.len() + file.key.len()).sum()
             }
             Volume::Files(files) => files.len(),
             Volume::Folder(files) => {

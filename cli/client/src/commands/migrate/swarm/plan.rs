@@ -8,7 +8,7 @@ use skep_io::task::boxed;
 use skep_proto::model::volume::VolumeCopy;
 
 use super::SwarmFlags;
-use super::source::{Found, Source, original, record_of};
+use super::source::{Found, PlacedContainer, Source, original, record_of};
 use super::spec::{list, translate, volume_mounts};
 use crate::client::{Client, encode, is_not_found};
 use crate::commands::{pairs, text};
@@ -162,9 +162,9 @@ impl Move {
 
 impl Facts<'_> {
     async fn plan(&self, service: &Value) -> anyhow::Result<Move> {
-        let spec = translate((service, original(service)), &self.network_names, &self.targets)?;
+        let spec = translate(service, original(service), &self.network_names, &self.targets)?;
         let mut tasks = Vec::new();
-        for (node, id) in self.source.containers(service).await? {
+        for PlacedContainer { node, id } in self.source.containers(service).await? {
             let container: Value = self.source.docker(&node).await?.get(&format!("/containers/{id}/json")).await?;
             tasks.push((node, container));
         }

@@ -25,6 +25,11 @@ pub const POLL: Duration = Duration::from_millis(100);
 /// How long tasks may take to stop or to start.
 pub const TASK_TIMEOUT: Duration = Duration::from_secs(300);
 
+pub struct PlacedContainer {
+    pub node: String,
+    pub id: String,
+}
+
 /// What a service's tasks showed while they ran. Nodes are named by their ids.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Found {
@@ -97,13 +102,14 @@ impl Source {
             .with_context(|| format!("name its Docker with --docker {}=ADDRESS", node.name))
     }
 
-    /// The nodes and containers of the tasks that may be running.
-    pub async fn containers(&self, service: &Value) -> anyhow::Result<Vec<(String, String)>> {
+    /// The containers of the tasks that may be running.
+    pub async fn containers(&self, service: &Value) -> anyhow::Result<Vec<PlacedContainer>> {
         let path = format!("/tasks?filters={}", filters(&[("service", [text(&service["ID"])])]));
         let mut tasks: Vec<Value> = self.manager.get(&path).await?;
         tasks.retain(|task| task["Status"]["State"] == "running" || task["Status"]["State"] == "starting");
         let place = |task: &Value| {
-            Some((text(&task["NodeID"]), task["Status"]["ContainerStatus"]["ContainerID"].as_str()?.to_owned()))
+            let id = task["Status"]["ContainerStatus"]["ContainerID"].as_str()?.to_owned();
+            Some(PlacedContainer { node: text(&task["NodeID"]), id })
         };
         Ok(tasks.iter().filter_map(place).collect())
     }
@@ -111,7 +117,8 @@ impl Source {
     /// Gives `take` a tar archive of a mount on a node. It is read through a container that never runs.
     pub async fn read<T>(
         &self,
-        (node, image): (&str, &str),
+        node: &str,
+        image: &str,
         mut mount: Value,
         take: impl AsyncFnOnce(Body) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {

@@ -33,7 +33,8 @@ pub fn volume_mounts(spec: &Value) -> impl Iterator<Item = &Value> {
 /// # Errors
 /// Why the service cannot run here.
 pub fn translate(
-    (service, original): (&Value, &Value),
+    service: &Value,
+    original: &Value,
     networks: &BTreeMap<String, String>,
     nodes: &BTreeMap<String, String>,
 ) -> anyhow::Result<Value> {
@@ -91,7 +92,7 @@ mod tests {
             "Networks": [{"Target": "n1"}], "Placement": {"Constraints": ["node.id == a1", "node.labels.a!=b"]}}}});
         service["Endpoint"]["Ports"][0]["PublishedPort"] = json!(30007);
         let map = |key: &str, value: &str| BTreeMap::from([(key.to_owned(), value.to_owned())]);
-        let with = |nodes| translate((&service, &service["Spec"]), &map("n1", "back"), &nodes);
+        let with = |nodes| translate(&service, &service["Spec"], &map("n1", "back"), &nodes);
         let spec = with(map("a1", "w1")).unwrap();
         assert_eq!(spec["TaskTemplate"]["Placement"]["Constraints"], json!(["node.hostname==w1", "node.labels.a!=b"]));
         assert_eq!(spec["TaskTemplate"]["Networks"][0]["Target"], "back");

@@ -31,7 +31,7 @@ pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Resul
     let mut images = BTreeMap::new();
     for one in &plan.moves {
         eprintln!("{}: copying its networks, secrets, configs and image", one.name);
-        let prepared = prepare(one, plan, (source, client), &mut images).await;
+        let prepared = prepare(one, plan, source, client, &mut images).await;
         specs.insert(
             &one.name,
             prepared.with_context(|| format!("preparing {}; the Swarm's services are unchanged", one.name))?,
@@ -47,7 +47,7 @@ pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Resul
         }
         let names = group.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(" ");
         let began = Instant::now();
-        let moved = switch(&group, &specs, plan, (source, client)).await;
+        let moved = switch(&group, &specs, plan, source, client).await;
         moved.with_context(|| format!("{names} may be down: run this again, or skep import swarm --back {names}"))?;
         println!("{names}: runs here, after {:.1} s", began.elapsed().as_secs_f64());
     }
@@ -62,7 +62,8 @@ async fn switch(
     group: &[&Move],
     specs: &BTreeMap<&String, Value>,
     plan: &Plan,
-    (source, client): (&Source, &Client),
+    source: &Source,
+    client: &Client,
 ) -> anyhow::Result<()> {
     for one in group {
         source.stop(&one.service, &one.found).await?;
@@ -77,7 +78,7 @@ async fn switch(
         users.flat_map(|one| volume_mounts(&one["Spec"])).map(|mount| text(&mount["Source"])).collect();
     for (volume, node) in group.iter().flat_map(|one| &one.found.volumes) {
         if copied.insert(volume.clone()) {
-            let copy = copy_volume(volume, (node, &plan.targets[node]), source, client).await;
+            let copy = copy_volume(volume, node, &plan.targets[node], source, client).await;
             copy.with_context(|| format!("copying the volume {volume}"))?;
         }
     }
@@ -136,7 +137,8 @@ async fn find(client: &Client, kind: &str, name: &str) -> anyhow::Result<Option<
 async fn prepare(
     one: &Move,
     plan: &Plan,
-    (source, client): (&Source, &Client),
+    source: &Source,
+    client: &Client,
     images: &mut BTreeMap<String, String>,
 ) -> anyhow::Result<Value> {
     let mut spec = one.spec.clone();
@@ -199,16 +201,15 @@ async fn read_secret(one: &Move, id: &str, source: &Source) -> anyhow::Result<Ve
     let root = text(&source.docker(node).await?.get::<Value>("/info").await?["DockerRootDir"]);
     let mount =
         json!({"Type": "bind", "Source": format!("{root}/containers/{}/mounts/secrets/{id}", text(&container["Id"]))});
-    let archive = source
-        .read((node, &text(&container["Image"])), mount, async |body| Ok(body.collect().await?.to_bytes()))
-        .await?;
+    let archive =
+        source.read(node, &text(&container["Image"]), mount, async |body| Ok(body.collect().await?.to_bytes())).await?;
     let mut archive = tar::Archive::new(&archive[..]);
     let mut content = Vec::new();
     archive.entries()?.next().context("Docker has sent an empty archive")??.read_to_end(&mut content)?;
     Ok(content)
 }
 
-async fn copy_volume(name: &str, (from, to): (&str, &str), source: &Source, client: &Client) -> anyhow::Result<()> {
+async fn copy_volume(name: &str, from: &str, to: &str, source: &Source, client: &Client) -> anyhow::Result<()> {
     let volume: Value = source.docker(from).await?.get(&format!("/volumes/{}", encode(name))).await?;
     let mut mount = json!({"Type": "volume", "Source": name, "Target": FOLDER, "VolumeOptions": {"NoCopy": true}});
     let theirs = mount.clone();
@@ -223,7 +224,7 @@ async fn copy_volume(name: &str, (from, to): (&str, &str), source: &Source, clie
         tasks.iter().find(|task| task["Status"]["State"] == "running").context("the receiving task has ended")?;
     let path = format!("/containers/{}/archive?path=/", text(&task["Status"]["ContainerStatus"]["ContainerID"]));
     let write = async |archive| client.open(Method::PUT, &path, &CHUNKED, archive).await.map(drop);
-    source.read((from, &source.any_image(from).await?), theirs, write).await?;
+    source.read(from, &source.any_image(from).await?, theirs, write).await?;
     remove_service(client, RECEIVER).await
 }
 
