@@ -21,7 +21,7 @@ use crate::list::{List, Parts};
 use crate::options::{ReadOptions, Wanted, WatchOptions};
 use crate::rbac::{Access, Account};
 use crate::refusal::{self, Refusal};
-use crate::request::{Call, Form, Target, Verb};
+use crate::request::{Call, Form, RequestTarget, Verb};
 use crate::schema::openapi;
 use crate::token::{self, Binding};
 use crate::view::node::{KubernetesVersion, VERSION};
@@ -236,12 +236,14 @@ impl Api {
         Ok(json_response(StatusCode::OK, &document))
     }
 
-    async fn target(&self, path: &str) -> Result<Target, Refusal> {
-        if let Some(builtin) = Target::read(path) {
+    async fn target(&self, path: &str) -> Result<RequestTarget, Refusal> {
+        if let Some(builtin) = RequestTarget::read(path) {
             return Ok(builtin);
         }
         let read = |world: World| {
-            Target::read_with(path, |group, version, plural| self.definitions.find(&world, group, version, plural))
+            RequestTarget::read_with(path, |group, version, plural| {
+                self.definitions.find(&world, group, version, plural)
+            })
         };
         // A definition that another manager has just stored may not be here yet.
         match read(World(self.backend.control()?.state())) {
@@ -263,7 +265,7 @@ impl Api {
         &self,
         call: &mut Call,
         verb: Verb,
-        target: &Target,
+        target: &RequestTarget,
         credential: &Credential,
     ) -> Result<Response<Body>, Refusal> {
         let backend = self.backend.by(&call.user.name);
@@ -334,7 +336,7 @@ impl Api {
     }
 
     /// Asks the admission webhooks about a request that stores nothing.
-    async fn permit(&self, target: &Target, requester: &Requester, attempt: Attempt) -> Result<(), Refusal> {
+    async fn permit(&self, target: &RequestTarget, requester: &Requester, attempt: Attempt) -> Result<(), Refusal> {
         match Review::of(&self.backend, &self.current().await?, target, requester)? {
             Some(review) => review.permit(attempt).await.map(drop),
             None => Ok(()),
@@ -346,7 +348,7 @@ impl Api {
         control: &dyn ControlPlane,
         ReadOptions { selector, version, limit, after }: ReadOptions,
         form: Form,
-        target: &Target,
+        target: &RequestTarget,
     ) -> Result<Response<Body>, Refusal> {
         let now = (self.backend.clock)();
         let (state, after) = match after.as_str() {
@@ -354,7 +356,7 @@ impl Api {
             place => self.continued(place)?,
         };
         let world = World(Arc::clone(&state));
-        let narrowed = Target {
+        let narrowed = RequestTarget {
             name: target.name.clone().or(target.namespace.as_ref().and(selector.name().map(str::to_owned))),
             ..target.clone()
         };

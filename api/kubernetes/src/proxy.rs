@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::kinds::known;
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::types::pod::Pod;
 use crate::view::World;
 
@@ -39,7 +39,7 @@ struct Destination<'a> {
 pub async fn answer(
     backend: &Backend,
     call: &mut Call,
-    target: &Target,
+    target: &RequestTarget,
     credential: Credential,
 ) -> Result<Response<Body>, Refusal> {
     let destination = Destination::read(target.name())?;
@@ -96,7 +96,7 @@ impl<'a> Destination<'a> {
 }
 
 /// The name of a pod, and its port.
-fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(String, u16), Refusal> {
+fn resolve(world: &World, target: &RequestTarget, to: &Destination<'_>) -> Result<(String, u16), Refusal> {
     let namespace = target.namespace();
     let object =
         world.get(&target.kind, namespace, to.name).ok_or_else(|| Refusal::not_found(&target.kind, to.name))?;
@@ -130,7 +130,7 @@ fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(Stri
     let none =
         || Refusal::new(503, "ServiceUnavailable", format!("no endpoints available for service {:?}", target.name()));
     let (name, port) = ready.choose(&mut rand::rng()).ok_or_else(none)?;
-    let of_pod = Target { kind: known("Pod").clone(), ..target.clone() };
+    let of_pod = RequestTarget { kind: known("Pod").clone(), ..target.clone() };
     resolve(world, &of_pod, &Destination { name, port: &port.to_string(), ..*to })
 }
 

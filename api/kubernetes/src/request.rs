@@ -43,7 +43,7 @@ impl Verb {
 
 /// The object or objects that a path names.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct RequestTarget {
     pub kind: Kind,
     /// `None` for all namespaces, and for kinds without one.
     pub namespace: Option<String>,
@@ -53,7 +53,7 @@ pub struct Target {
     pub sub: String,
 }
 
-impl Target {
+impl RequestTarget {
     /// Reads `/api/v1/…` and `/apis/GROUP/VERSION/…` for a built-in kind.
     pub fn read(path: &str) -> Option<Self> {
         Self::read_with(path, |group, version, plural| {
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     fn target(path: &str) -> Option<(&'static str, Option<String>, Option<String>, String)> {
-        Target::read(path).map(|target| (target.kind.kind, target.namespace, target.name, target.sub))
+        RequestTarget::read(path).map(|target| (target.kind.kind, target.namespace, target.name, target.sub))
     }
 
     #[test]
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn a_method_works_only_where_it_is_listed() {
         let verb = |method: &str, path: &str| {
-            let target = Target::read(&format!("/{}", path.replace('~', "v1/namespaces/a"))).unwrap();
+            let target = RequestTarget::read(&format!("/{}", path.replace('~', "v1/namespaces/a"))).unwrap();
             target.verb(&method.parse().unwrap()).map_err(|refusal| refusal.code)
         };
         assert_eq!(verb("POST", "api/~/pods/b/eviction"), Ok(Verb::Create));

@@ -12,7 +12,7 @@ use crate::names::is_subdomain;
 use crate::rbac::{Access, Account};
 use crate::refusal::Refusal;
 use crate::request::Call;
-use crate::request::{Target, Verb};
+use crate::request::{RequestTarget, Verb};
 use crate::selector::Selector;
 use crate::token;
 use crate::view::World;
@@ -20,7 +20,7 @@ use crate::view::hidden;
 
 /// # Errors
 /// 403 when the user's role does not allow the request.
-pub fn authorize(user: &Token, verb: Verb, target: &Target) -> Result<(), Refusal> {
+pub fn authorize(user: &Token, verb: Verb, target: &RequestTarget) -> Result<(), Refusal> {
     let verb = verb.as_str();
     let resource = target.kind.resource();
     let sub = &target.sub;
@@ -65,7 +65,13 @@ pub fn check_selector(user: &Token, kind: &Kind, selector: &Selector) -> Result<
 }
 
 /// What a request about objects asks of an account. `fields` is its field selector.
-pub fn of_objects<'a>(verb: Verb, target: &'a Target, resource: &'a str, watches: bool, fields: &'a str) -> Access<'a> {
+pub fn of_objects<'a>(
+    verb: Verb,
+    target: &'a RequestTarget,
+    resource: &'a str,
+    watches: bool,
+    fields: &'a str,
+) -> Access<'a> {
     let verb = match (verb, &target.name, target.sub.as_str()) {
         // A WebSocket is opened with GET.
         (_, _, "exec" | "attach" | "portforward") => "create",

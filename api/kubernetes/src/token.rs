@@ -12,7 +12,7 @@ use crate::kinds::known;
 use crate::options::typed;
 use crate::rbac::Account;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::meta::{self, time};
 use crate::write::random_suffix;
@@ -93,7 +93,7 @@ pub fn verify(world: &World, token: &str, now: Timestamp) -> Option<Verified> {
 }
 
 /// Answers `POST …/serviceaccounts/NAME/token`.
-pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) -> Result<Value, Refusal> {
+pub fn issue(world: &World, target: &RequestTarget, request: &Value, now: Timestamp) -> Result<Value, Refusal> {
     let account = Account { namespace: target.namespace().to_owned(), name: target.name().to_owned() };
     let invalid =
         |field: &str, text: &str| Err(Refusal::invalid(&target.kind, target.name(), &[(field.into(), text.into())]));
@@ -120,7 +120,7 @@ pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) ->
 /// Returns a warning.
 pub fn fill_secret(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     before: Option<&Value>,
     secret: &mut Value,
 ) -> Result<Option<String>, Refusal> {

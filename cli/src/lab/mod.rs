@@ -37,7 +37,7 @@ use serde_json::json;
 use disks::Disk;
 pub use disks::{FileSystem, Journal};
 pub use faults::Fault;
-use faults::Target;
+use faults::FaultTarget;
 use state::LabState;
 
 #[derive(Debug, Clone)]
@@ -233,10 +233,10 @@ impl Lab {
         Ok(())
     }
 
-    fn target(&self, a: &str, b: Option<&str>) -> anyhow::Result<Target> {
+    fn target(&self, a: &str, b: Option<&str>) -> anyhow::Result<FaultTarget> {
         ensure!(b != Some(a), "a pair needs two different nodes, but both are {a}");
         std::iter::once(a).chain(b).try_for_each(|name| self.state.node(name).map(drop))?;
-        Ok(Target::new(a, b))
+        Ok(FaultTarget::new(a, b))
     }
 
     fn set_cut(&self, a: &str, b: Option<&str>, cut: bool) -> anyhow::Result<()> {

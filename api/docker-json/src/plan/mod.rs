@@ -41,7 +41,7 @@ const OUTLINED: usize = 3;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Report {
     pub stack: String,
-    pub changes: Vec<Change>,
+    pub changes: Vec<PlannedChange>,
     pub drift: Vec<Drift>,
     pub notes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -57,7 +57,7 @@ pub struct Drift {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Change {
+pub struct PlannedChange {
     /// `create`, `change` or `remove`.
     pub action: String,
     /// `service`, `network`, `secret`, `config` or `namespace`.
@@ -266,7 +266,7 @@ impl Shown<'_> {
                 Step::MakeService { spec, nodes, .. } => (new_service::fields(spec), Some(nodes.clone())),
                 _ => (fields.iter().map(hidden).collect(), None),
             };
-            Change { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
+            PlannedChange { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
         };
         let changes = self.0.steps.iter().map(change).collect();
         Report {

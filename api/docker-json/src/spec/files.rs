@@ -44,14 +44,14 @@ pub fn read_stat(header: &str) -> Option<json::PathStat> {
     serde_json::from_slice(&BASE64_STANDARD.decode(header).ok()?).ok()
 }
 
-pub fn show_changes(changes: Vec<Change>) -> Vec<json::Change> {
+pub fn show_changes(changes: Vec<Change>) -> Vec<json::FilesystemChange> {
     let show = |Change { path, kind }| {
         let kind = match kind {
             ChangeKind::Modified => 0,
             ChangeKind::Added => 1,
             ChangeKind::Deleted => 2,
         };
-        json::Change { path, kind }
+        json::FilesystemChange { path, kind }
     };
     changes.into_iter().map(show).collect()
 }

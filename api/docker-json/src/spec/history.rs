@@ -11,7 +11,7 @@ use crate::types::image::HistoryItem;
 #[serde(default)]
 pub struct Document {
     pub variant: String,
-    history: Vec<Step>,
+    history: Vec<HistoryEntry>,
     pub config: BuildConfig,
 }
 
@@ -26,7 +26,7 @@ pub struct BuildConfig {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Step {
+struct HistoryEntry {
     created: String,
     created_by: String,
     comment: String,
@@ -47,7 +47,7 @@ impl Document {
     /// The build steps, newest first, with the size of their layers (moby `daemon/images/image_history.go`).
     pub fn show(&self, image: &Image, layer_sizes: &[u64]) -> Vec<HistoryItem> {
         let mut sizes = layer_sizes.iter().copied();
-        let show = |step: &Step| HistoryItem {
+        let show = |step: &HistoryEntry| HistoryItem {
             comment: step.comment.clone(),
             created: step.created.parse::<jiff::Timestamp>().map_or(0, jiff::Timestamp::as_second),
             created_by: step.created_by.clone(),

@@ -18,7 +18,7 @@ pub struct PathStat {
 /// An entry of `GET /containers/{id}/changes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Change {
+pub struct FilesystemChange {
     pub path: String,
     /// 0: modified, 1: added, 2: deleted.
     pub kind: u8,

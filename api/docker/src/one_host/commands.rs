@@ -19,14 +19,14 @@ pub enum Removal {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum LifecycleRequest {
     Start,
     Stop,
     Restart,
     Remove,
 }
 
-impl Change {
+impl LifecycleRequest {
     /// What a request asks for, and of which container.
     pub fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
         let rest = path.strip_prefix("/containers/")?;
@@ -92,9 +92,12 @@ mod tests {
 
     #[test]
     fn a_request_that_only_reads_changes_nothing() {
-        assert_eq!(Change::of(&Method::POST, "/containers/a/restart"), Some((Change::Restart, "a")));
-        assert_eq!(Change::of(&Method::DELETE, "/containers/a"), Some((Change::Remove, "a")));
-        assert_eq!(Change::of(&Method::GET, "/containers/a/restart"), None);
+        assert_eq!(
+            LifecycleRequest::of(&Method::POST, "/containers/a/restart"),
+            Some((LifecycleRequest::Restart, "a"))
+        );
+        assert_eq!(LifecycleRequest::of(&Method::DELETE, "/containers/a"), Some((LifecycleRequest::Remove, "a")));
+        assert_eq!(LifecycleRequest::of(&Method::GET, "/containers/a/restart"), None);
     }
 
     proptest! {

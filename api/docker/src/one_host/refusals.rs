@@ -20,7 +20,7 @@ use skep_proto::model::action::Action;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeId, Service, Task};
 
-use super::commands::{self, Change, Removal};
+use super::commands::{self, LifecycleRequest, Removal};
 use super::{is_applied, is_compose};
 use crate::HttpEngines;
 use crate::error::ApiError;
@@ -108,7 +108,7 @@ pub(crate) fn begin_command(
 
 /// Sees Compose's requests about the containers of stacks, before they go to their nodes.
 pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
-    let asked = Change::of(request.method(), request.uri().path());
+    let asked = LifecycleRequest::of(request.method(), request.uri().path());
     let (Some((change, id)), true, Ok(control)) = (asked, is_compose(request.headers()), app.control()) else {
         return next.run(request).await;
     };
@@ -117,23 +117,23 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
     app.compose.note_request(&project, request.extensions().get(), false);
     let has_ended = task.status.state.is_terminal();
     let answer = match (change, service.spec.task.restarts_in_place) {
-        (Change::Remove, _) => Some(refuse(&app, &project, of_removal(&project)).await),
-        (Change::Stop, _) if has_ended || task.is_stopped() => None,
-        (Change::Stop, true) => match app.compose.note_stop(&project, &task) {
+        (LifecycleRequest::Remove, _) => Some(refuse(&app, &project, of_removal(&project)).await),
+        (LifecycleRequest::Stop, _) if has_ended || task.is_stopped() => None,
+        (LifecycleRequest::Stop, true) => match app.compose.note_stop(&project, &task) {
             Ok(()) => None,
             Err(refusal) => Some(refuse(&app, &project, refusal).await),
         },
-        (Change::Stop, false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
-        (Change::Start, false) if !has_ended => None,
+        (LifecycleRequest::Stop, false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
+        (LifecycleRequest::Start, false) if !has_ended => None,
         // With Swarm's life cycle, a container runs only once.
-        (Change::Start | Change::Restart, false) => {
+        (LifecycleRequest::Start | LifecycleRequest::Restart, false) => {
             Some(match app.backend.perform(&Action::Restart { service: service.id.to_string() }).await {
                 Ok(_) => StatusCode::NO_CONTENT.into_response(),
                 Err(error) => ApiError::from(error).into_response(),
             })
         }
-        (Change::Start, true) if !has_ended && !task.is_stopped() => None,
-        (Change::Start | Change::Restart, true) => {
+        (LifecycleRequest::Start, true) if !has_ended && !task.is_stopped() => None,
+        (LifecycleRequest::Start | LifecycleRequest::Restart, true) => {
             of_edits(&app, &service, &task).await.map(|refusal| ApiError::conflict(refusal).into_response())
         }
     };

@@ -102,7 +102,7 @@ async fn write(
 async fn changes(
     State(local): State<Local>,
     Path(id): Path<String>,
-) -> Result<axum::Json<Vec<json::Change>>, ApiError> {
+) -> Result<axum::Json<Vec<json::FilesystemChange>>, ApiError> {
     Ok(axum::Json(files::show_changes(local.engine.changes(&id).await?)))
 }
 

@@ -26,7 +26,7 @@ use skep_proto::model::{Task, TaskState};
 use crate::kinds::known;
 use crate::options::{LogOptions, ProcessOptions, Query};
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::view::{World, guest};
 use container::Container;
 use logs::Span;
@@ -35,7 +35,7 @@ use logs::Span;
 pub async fn answer(
     backend: &Backend,
     call: &mut Call,
-    target: &Target,
+    target: &RequestTarget,
     credential: Credential,
 ) -> Result<Response<Body>, Refusal> {
     let query = &mut call.query;
@@ -60,7 +60,7 @@ pub async fn answer(
 }
 
 /// The container that the request means, its node, and the part of its log.
-async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(Container, Span), Refusal> {
+async fn find(backend: &Backend, target: &RequestTarget, query: &mut Query) -> Result<(Container, Span), Refusal> {
     let world = World(backend.control()?.current_state().await?);
     let namespace = target.namespace();
     let name = target.name();

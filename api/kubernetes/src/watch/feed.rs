@@ -27,7 +27,7 @@ const IDLE: Duration = Duration::from_secs(30);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The differences between two versions.
-pub struct Step {
+pub struct FeedUpdate {
     pub state: Arc<dyn ClusterState>,
     pub entries: Vec<Entry>,
 }
@@ -37,7 +37,7 @@ pub struct Step {
 pub struct Feeds(Arc<Mutex<HashMap<String, Feed>>>);
 
 struct Feed {
-    steps: broadcast::Sender<Arc<Step>>,
+    steps: broadcast::Sender<Arc<FeedUpdate>>,
     latest: Arc<dyn ClusterState>,
     /// What changed with each version, oldest first, after the version `since`.
     recent: VecDeque<(u64, Arc<Changed>)>,
@@ -47,7 +47,7 @@ struct Feed {
 /// A subscription to a feed: its current version and the following steps.
 pub struct Joined {
     pub state: Arc<dyn ClusterState>,
-    pub steps: broadcast::Receiver<Arc<Step>>,
+    pub steps: broadcast::Receiver<Arc<FeedUpdate>>,
 }
 
 impl Feeds {
@@ -107,7 +107,7 @@ impl Feeds {
         }
         if let Some(entries) = entries {
             // Fails without watchers.
-            let _ = feed.steps.send(Arc::new(Step { state: Arc::clone(state), entries }));
+            let _ = feed.steps.send(Arc::new(FeedUpdate { state: Arc::clone(state), entries }));
         }
         true
     }

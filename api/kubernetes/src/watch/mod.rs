@@ -39,14 +39,14 @@ pub use history::History;
 use crate::kinds::Kind;
 use crate::options::WatchOptions;
 use crate::refusal::Refusal;
-use crate::request::{Form, Target};
+use crate::request::{Form, RequestTarget};
 use crate::selector::Selector;
 use crate::table;
 use crate::view::meta::version_of;
 use crate::view::{Key, LEASES, World};
 use crate::webhook::{Caller, conversion};
 use delta::{Entry, Object};
-use feed::{Joined, Step};
+use feed::{FeedUpdate, Joined};
 
 /// Interval between bookmarks, which keep an idle watcher from falling behind.
 const BOOKMARK: Duration = Duration::from_secs(30);
@@ -82,7 +82,7 @@ struct Watcher {
 pub async fn watch(
     control: &dyn ControlPlane,
     shared: Shared,
-    target: &Target,
+    target: &RequestTarget,
     WatchOptions { mut selector, from, initial_events, bookmarks, seconds }: WatchOptions,
     form: Form,
 ) -> Result<Response<Body>, Refusal> {
@@ -246,13 +246,14 @@ impl Watcher {
             /// When the next bookmark is due.
             due: Instant,
         }
+
         let next = move |following: Following| async move {
             let Following { watcher, joined: Joined { mut state, mut steps }, mut due } = following;
             let mut events = Vec::new();
             match timeout_at(end.min(due), steps.recv()).await {
                 _ if Instant::now() >= end => return None,
                 Ok(Ok(step)) => {
-                    let Step { state: new, entries } = &*step;
+                    let FeedUpdate { state: new, entries } = &*step;
                     events = watcher.events(entries, &state, new, state.index());
                     state = Arc::clone(new);
                 }

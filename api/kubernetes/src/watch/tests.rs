@@ -143,7 +143,7 @@ async fn bookmarks_come_while_other_objects_change() {
     let changes = async move {
         for _ in 0..8 {
             tokio::time::sleep(Duration::from_secs(9)).await;
-            let _ = sender.send(Arc::new(Step { state: Arc::clone(&world.0), entries: Vec::new() }));
+            let _ = sender.send(Arc::new(FeedUpdate { state: Arc::clone(&world.0), entries: Vec::new() }));
         }
     };
     let (lines, ()) = tokio::join!(lines.collect::<Vec<_>>(), changes);

@@ -13,7 +13,7 @@ use super::{Caller, conversion};
 use crate::custom::rules::conditions_hold;
 use crate::kinds::{Kind, MUTATING, VALIDATING, known};
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::selector::matches_label_selector;
 use crate::view::World;
 use crate::watch::computed;
@@ -37,7 +37,7 @@ pub struct Attempt {
 pub struct Review<'a> {
     caller: &'a dyn Caller,
     world: &'a World,
-    target: &'a Target,
+    target: &'a RequestTarget,
     requester: &'a Requester,
     mutating: Vec<Webhook>,
     validating: Vec<Webhook>,
@@ -88,7 +88,7 @@ impl Attempt {
     }
 
     /// For `exec`, `attach`, `portforward` or `proxy`.
-    pub fn to_connect(call: &Call, target: &Target) -> Self {
+    pub fn to_connect(call: &Call, target: &RequestTarget) -> Self {
         let mut query = call.query.clone();
         let (what, mut options) = match target.sub.as_str() {
             "exec" => ("Exec", json!({"command": query.all("command"), "container": query.text("container")})),
@@ -111,7 +111,7 @@ impl<'a> Review<'a> {
     pub fn of(
         caller: &'a dyn Caller,
         world: &'a World,
-        target: &'a Target,
+        target: &'a RequestTarget,
         requester: &'a Requester,
     ) -> Result<Option<Self>, Refusal> {
         let [mutating, validating] = [MUTATING, VALIDATING].map(|kind| config::concerning(world, kind, target));
@@ -237,7 +237,7 @@ impl<'a> Review<'a> {
 
     /// Without the objects.
     fn request(&self, sent: &Kind, Attempt { operation, object, options, .. }: &Attempt) -> Value {
-        let Target { kind, namespace, name, sub } = self.target;
+        let RequestTarget { kind, namespace, name, sub } = self.target;
         let resource = |of: &Kind| json!({"group": of.group(), "version": of.version(), "resource": of.plural()});
         // A subresource may have a kind of its own.
         let kind_in = |of: &Kind| match object["apiVersion"].as_str() {

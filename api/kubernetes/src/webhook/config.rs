@@ -6,7 +6,7 @@ use skep_proto::model::document::{Cause, Unreadable};
 
 use crate::kinds::{ADMISSION, Kind, known};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::types;
 use crate::view::World;
 
@@ -92,7 +92,7 @@ impl Operation {
 ///
 /// # Errors
 /// While a configuration cannot be read: it may be a guard.
-pub fn concerning(world: &World, kind: &str, target: &Target) -> Result<Vec<Webhook>, Refusal> {
+pub fn concerning(world: &World, kind: &str, target: &RequestTarget) -> Result<Vec<Webhook>, Refusal> {
     let mut all = Vec::new();
     if target.kind.group() == ADMISSION {
         return Ok(all);
@@ -107,7 +107,7 @@ pub fn concerning(world: &World, kind: &str, target: &Target) -> Result<Vec<Webh
 
 impl Webhook {
     /// The kind in the version that the webhook wants; `None` if no rule matches.
-    pub fn version_for(&self, operation: Operation, target: &Target) -> Option<Kind> {
+    pub fn version_for(&self, operation: Operation, target: &RequestTarget) -> Option<Kind> {
         let others = match target.kind.custom() {
             _ if self.match_policy == "Exact" => Vec::new(),
             Some(custom) => custom.versions().collect(),

@@ -12,7 +12,7 @@ use skep_proto::model::Document;
 use super::Caller;
 use crate::kinds::Kind;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::{World, finished, meta};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,12 +34,12 @@ struct Status {
 }
 
 /// The target, ready to show its object or all its objects.
-pub async fn of_target(caller: &dyn Caller, world: &World, target: &Target) -> Result<Target, Refusal> {
+pub async fn of_target(caller: &dyn Caller, world: &World, target: &RequestTarget) -> Result<RequestTarget, Refusal> {
     let documents = || match &target.name {
         Some(name) => world.document(&target.kind, target.namespace(), name).into_iter().collect::<Vec<_>>(),
         None => world.documents(&target.kind, target.namespace.as_deref()),
     };
-    Ok(Target { kind: prepare(caller, world, &target.kind, documents).await?, ..target.clone() })
+    Ok(RequestTarget { kind: prepare(caller, world, &target.kind, documents).await?, ..target.clone() })
 }
 
 /// The kind, ready to show the writes after a version.

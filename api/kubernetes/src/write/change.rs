@@ -11,12 +11,12 @@ use crate::metadata::Metadata;
 use crate::options::WriteOptions;
 use crate::patch::{self, FieldManager, Layout};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::schema::check::Empty;
 use crate::view::revision::REVISION;
 use crate::view::workload::JOB_LABEL;
 
-pub enum Change {
+pub enum RequestedChange {
     /// `POST`: the object does not exist yet.
     Create(Value),
     /// `PUT`: the whole object.
@@ -52,11 +52,13 @@ impl PatchKind {
     }
 }
 
-pub fn name_of(target: &Target, change: &Change) -> Result<String, Refusal> {
+pub fn name_of(target: &RequestTarget, change: &RequestedChange) -> Result<String, Refusal> {
     if let Some(name) = &target.name {
         return Ok(name.clone());
     }
-    let (Change::Create(object) | Change::Mutated(object)) = change else { return Err(Refusal::no_path()) };
+    let (RequestedChange::Create(object) | RequestedChange::Mutated(object)) = change else {
+        return Err(Refusal::no_path());
+    };
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default().to_owned();
     let name = text("name");
     let prefix = text("generateName");
@@ -76,15 +78,15 @@ pub fn random_suffix() -> String {
 
 /// The object after the change, and warnings about its form.
 pub fn changed(
-    target: &Target,
+    target: &RequestTarget,
     name: &str,
     live: Option<&Value>,
-    change: &Change,
+    change: &RequestedChange,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
     let WriteOptions { manager: _, force, validation, role: _ } = options;
     let kind = &target.kind;
-    if *force && !matches!(change, Change::Patch(_, PatchKind::Apply) | Change::Mutated(_)) {
+    if *force && !matches!(change, RequestedChange::Patch(_, PatchKind::Apply) | RequestedChange::Mutated(_)) {
         return Err(Refusal::bad("force may not be specified for a request that is no apply"));
     }
     let form = |object: Value, empty: Empty| {
@@ -94,18 +96,24 @@ pub fn changed(
     let layout = Layout::of(kind);
     let missing = || Refusal::not_found(kind, name);
     let (mut object, warnings) = match change {
-        Change::Create(_) | Change::Mutated(_) if live.is_some() && target.name.is_none() => {
+        RequestedChange::Create(_) | RequestedChange::Mutated(_) if live.is_some() && target.name.is_none() => {
             return Err(Refusal::exists(kind, name));
         }
-        Change::Create(object) | Change::Mutated(object) => form(typed(kind, object)?, Empty::Removed)?,
-        Change::Replace(object) => live.ok_or_else(missing).and_then(|_| form(typed(kind, object)?, Empty::Removed))?,
-        Change::Patch(_, PatchKind::Apply) if live.is_none() && !target.sub.is_empty() => return Err(missing()),
-        Change::Patch(config, PatchKind::Apply) => {
+        RequestedChange::Create(object) | RequestedChange::Mutated(object) => {
+            form(typed(kind, object)?, Empty::Removed)?
+        }
+        RequestedChange::Replace(object) => {
+            live.ok_or_else(missing).and_then(|_| form(typed(kind, object)?, Empty::Removed))?
+        }
+        RequestedChange::Patch(_, PatchKind::Apply) if live.is_none() && !target.sub.is_empty() => {
+            return Err(missing());
+        }
+        RequestedChange::Patch(config, PatchKind::Apply) => {
             let (config, warnings) = form(typed(kind, config)?, Empty::Kept)?;
             let applied = patch::apply(layout, live, &config, field_manager(target, options), *force)?;
             (form(applied.map_err(|conflicts| conflict(kind, name, &conflicts))?, Empty::Removed)?.0, warnings)
         }
-        Change::Patch(body, how) => {
+        RequestedChange::Patch(body, how) => {
             let mut object = live.ok_or_else(missing)?.clone();
             match how {
                 PatchKind::Json => patch::json(&mut object, body)?,
@@ -123,7 +131,7 @@ pub fn changed(
     Ok((object, warnings))
 }
 
-pub fn field_manager<'a>(target: &'a Target, options: &'a WriteOptions) -> FieldManager<'a> {
+pub fn field_manager<'a>(target: &'a RequestTarget, options: &'a WriteOptions) -> FieldManager<'a> {
     FieldManager { name: &options.manager, subresource: if target.sub == "status" { "status" } else { "" } }
 }
 
@@ -136,7 +144,7 @@ fn without_computed(kind: &Kind, mut object: Value) -> Value {
 }
 
 /// What a configuration says about the part of the object that the request writes.
-fn part(target: &Target, mut config: Value) -> Value {
+fn part(target: &RequestTarget, mut config: Value) -> Value {
     let has_status = target.kind.custom().is_none() || target.kind.stores_status();
     if let Some(fields) = config.as_object_mut()
         && has_status
@@ -153,7 +161,7 @@ fn part(target: &Target, mut config: Value) -> Value {
 
 /// A write of the status changes nothing else, and no other write changes the status. As in Kubernetes, the status of a
 /// built-in kind may come with labels and annotations.
-fn with_other_part(target: &Target, asked: Value, live: Option<&Value>) -> Value {
+fn with_other_part(target: &RequestTarget, asked: Value, live: Option<&Value>) -> Value {
     let copy = |to: &mut Value, from: Option<&Value>, key: &str| {
         let value = from.and_then(|from| from.get(key)).cloned();
         let Some(fields) = to.as_object_mut() else { return };
@@ -201,7 +209,7 @@ fn typed(kind: &Kind, object: &Value) -> Result<Value, Refusal> {
 /// change to its document is a conflict.
 pub fn check_version(
     kind: &Kind,
-    change: &Change,
+    change: &RequestedChange,
     object: &Value,
     live: &Value,
     document: Option<&Document>,
@@ -209,7 +217,10 @@ pub fn check_version(
     let given = &object["metadata"];
     let name = live["metadata"]["name"].as_str().unwrap_or_default();
     let [uid, read] = ["uid", "resourceVersion"].map(|key| given[key].as_str().filter(|text| !text.is_empty()));
-    if read.is_none() && matches!(change, Change::Replace(_)) && (kind.custom().is_some() || kind.kind == DEFINITION) {
+    if read.is_none()
+        && matches!(change, RequestedChange::Replace(_))
+        && (kind.custom().is_some() || kind.kind == DEFINITION)
+    {
         let cause =
             ("metadata.resourceVersion".to_owned(), "Invalid value: 0: must be specified for an update".to_owned());
         return Err(Refusal::invalid(kind, name, &[cause]));

@@ -16,7 +16,7 @@ use crate::kinds::{Class, Kind, known};
 use crate::metadata::{Metadata, ORPHAN};
 use crate::options::{DeleteOptions, Propagation};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::selector::{Selector, matches_label_selector};
 use crate::types::pod::{Phase, Pod};
 use crate::view::World;
@@ -29,7 +29,7 @@ use crate::webhook::admission::Attempt;
 use crate::webhook::config::Operation;
 
 impl Decide for DeleteOptions {
-    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+    fn attempt(&self, world: &World, target: &RequestTarget) -> Result<Attempt, Refusal> {
         let kind = &target.kind;
         let namespace = target.namespace();
         let name = target.name();
@@ -47,7 +47,7 @@ impl Decide for DeleteOptions {
         Ok(attempt)
     }
 
-    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
+    fn decide(&self, world: &World, target: &RequestTarget, mutated: Option<Value>) -> Result<Decision, Refusal> {
         match (mutated, target.sub.as_str()) {
             (Some(_), _) => {
                 Err(Refusal::new(500, "InternalError", "an admission webhook attempted to modify a deletion"))
@@ -59,7 +59,7 @@ impl Decide for DeleteOptions {
 }
 
 /// Removes an object. The answer is the object if it is still terminating, otherwise a `Status`.
-fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
+fn decide(world: &World, target: &RequestTarget, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let DeleteOptions { grace_seconds, uid, version, propagation, role } = options;
     let kind = &target.kind;
     let namespace = target.namespace();
@@ -149,7 +149,7 @@ fn orphans(document: &Document, propagation: Option<Propagation>) -> bool {
     }
 }
 
-fn stored(world: &World, target: &Target, document: &Document, mut deletion: Deletion) -> Vec<Write> {
+fn stored(world: &World, target: &RequestTarget, document: &Document, mut deletion: Deletion) -> Vec<Write> {
     if target.kind.kind == "Namespace" {
         // Its objects go with it, whatever the client asks for.
         deletion.propagation = None;
@@ -161,7 +161,7 @@ fn stored(world: &World, target: &Target, document: &Document, mut deletion: Del
     }
 }
 
-fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {
+fn answered(target: &RequestTarget, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {
     match writes.last() {
         Some(Write::Put(marked)) => {
             let mut object = live;
@@ -179,7 +179,7 @@ fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<Stri
 /// Removes all objects that a selector matches.
 pub async fn all(
     store: &Store<'_>,
-    target: &Target,
+    target: &RequestTarget,
     selector: &Selector,
     options: &DeleteOptions,
 ) -> Result<Answer, Refusal> {
@@ -195,7 +195,7 @@ pub async fn all(
             let applies = key == "name" || kind.namespaced;
             if applies { object["metadata"][key].as_str().map(str::to_owned) } else { None }
         };
-        let one = Target { namespace: text("namespace"), name: text("name"), ..target.clone() };
+        let one = RequestTarget { namespace: text("namespace"), name: text("name"), ..target.clone() };
         let options = options.clone();
         match store.settle(&one, Arc::new(options)).await {
             Ok(answer) => warnings = answer.warnings,
@@ -209,7 +209,7 @@ pub async fn all(
 }
 
 /// Stops a pod; its workload gets another one on a node that takes pods. Nothing replaces a bare pod, here as in Kubernetes.
-fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
+fn evict(world: &World, target: &RequestTarget, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let pod = world.get(&target.kind, target.namespace(), target.name());
     // `kubectl drain` continues where a pod is gone.
     let pod = pod.filter(|pod| !Pod::of(pod).has_ended());
@@ -275,7 +275,7 @@ fn for_admins() -> Refusal {
 }
 
 /// A forced deletion frees the name of a StatefulSet's member without waiting for the nodes that do not answer.
-fn abandon_member(world: &World, target: &Target) -> Vec<Write> {
+fn abandon_member(world: &World, target: &RequestTarget) -> Vec<Write> {
     let pod = world.pod_task(target.namespace(), target.name()).map(|pod| pod.task);
     let Some(pod) = pod.filter(|task| Origin::of_task(task).kind == "StatefulSet") else { return Vec::new() };
     let removed = world.0.services_being_removed().into_iter();
@@ -290,7 +290,7 @@ fn abandon_member(world: &World, target: &Target) -> Vec<Write> {
 }
 
 /// `None` for a pod that only its finalizers hold.
-fn stop_pod(world: &World, target: &Target) -> Result<Option<Write>, Refusal> {
+fn stop_pod(world: &World, target: &RequestTarget) -> Result<Option<Write>, Refusal> {
     let name = target.name();
     let Some(pod) = world.pod_task(target.namespace(), name) else { return Ok(None) };
     // The job counts completions by its task records.
@@ -300,7 +300,7 @@ fn stop_pod(world: &World, target: &Target) -> Result<Option<Write>, Refusal> {
     Ok(Some(Write::StopTask(pod.task.id)))
 }
 
-fn done(target: &Target, live: &Value) -> Value {
+fn done(target: &RequestTarget, live: &Value) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
         "details": {"name": target.name(), "group": target.kind.group(), "kind": target.kind.plural(),
             "uid": live["metadata"]["uid"]}})

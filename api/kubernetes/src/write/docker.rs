@@ -12,7 +12,7 @@ use super::operate::{LAST_APPLIED, operated};
 use super::store::Write;
 use crate::planner::Inputs;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::origin::service_name;
 
@@ -27,7 +27,7 @@ pub enum Outcome {
 
 pub fn decide(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     service: &Service,
     live: &Value,
     object: &Value,
@@ -72,7 +72,7 @@ pub fn decide(
 }
 
 /// Names the settings of the service that the manifest lacks.
-fn losses(world: &World, target: &Target, service: &Service, object: &Value) -> Option<String> {
+fn losses(world: &World, target: &RequestTarget, service: &Service, object: &Value) -> Option<String> {
     let (read, position) = Inputs::of(world, target.namespace()).read(Some(object));
     let (planned, _) = read.parts.services.iter().zip(&read.origins).find(|(_, origin)| **origin == position)?;
     let [old, new] = [&service.spec, &planned.spec].map(|spec| canonical(&requests::service_spec(spec)));

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::store::{Answer, Source, Store};
 use crate::options::DeleteOptions;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 
 const POLL: Duration = Duration::from_millis(100);
@@ -21,7 +21,7 @@ const BEGINS_WITHIN: Duration = Duration::from_secs(10);
 pub async fn evict(
     cluster: &impl Source,
     store: &Store<'_>,
-    target: &Target,
+    target: &RequestTarget,
     options: DeleteOptions,
 ) -> Result<Answer, Refusal> {
     let task = store.current().await?.pod_task(target.namespace(), target.name()).map(|pod| Task::clone(&pod.task));

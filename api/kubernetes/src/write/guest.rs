@@ -4,19 +4,24 @@ use serde_json::{Value, json};
 use skep_proto::model::TaskState;
 use skep_proto::model::kube::guest::{EphemeralContainer, LABEL};
 
-use super::change::{Change, changed};
+use super::change::{RequestedChange, changed};
 use super::object;
 use super::store::Decision;
 use crate::options::WriteOptions;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::guest::{TARGET, pod_name};
 
 /// What Kubernetes forbids in an ephemeral container.
 const FORBIDDEN: [&str; 6] = ["ports", "resources", "lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
-pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+pub fn decide(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let name = target.name();
@@ -47,15 +52,15 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
         }
         names.push(&container["name"]);
         let pod = guest_pod(world, target, &live, container.clone()).map_err(invalid)?;
-        let all = Target { name: None, sub: String::new(), ..target.clone() };
-        let Decision { writes, answer, .. } = object::decide(world, &all, &Change::Create(pod), options)?;
+        let all = RequestTarget { name: None, sub: String::new(), ..target.clone() };
+        let Decision { writes, answer, .. } = object::decide(world, &all, &RequestedChange::Create(pod), options)?;
         decision.writes.extend(writes);
         decision.answer.warnings.extend(answer.warnings);
     }
     Ok(decision)
 }
 
-fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value) -> Result<Value, String> {
+fn guest_pod(world: &World, target: &RequestTarget, host: &Value, mut container: Value) -> Result<Value, String> {
     let is_set = |key: &&str| container.get(key).is_some_and(|value| *value != json!({}));
     if let Some(key) = FORBIDDEN.into_iter().find(is_set) {
         return Err(format!("Forbidden: an ephemeral container cannot have {key}"));

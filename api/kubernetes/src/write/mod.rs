@@ -41,12 +41,12 @@ pub use store::{Answer, Managers};
 use crate::options::{DeleteBody, DeleteOptions, WriteOptions};
 use crate::rbac::{Account, escalation};
 use crate::refusal::Refusal;
-use crate::request::{Call, Target, Verb};
+use crate::request::{Call, RequestTarget, Verb};
 use crate::review;
 use crate::view::World;
 use crate::view::hidden::hide;
 use crate::webhook::admission::Attempt;
-use change::{Change, PatchKind};
+use change::{PatchKind, RequestedChange};
 use store::{Decide, Decision, Sink, Source, Store};
 
 /// Answers a request that the user's role allows, and that is no `get`.
@@ -54,7 +54,7 @@ pub async fn answer(
     cluster: &(impl Source + Sink),
     call: &mut Call,
     verb: Verb,
-    target: &Target,
+    target: &RequestTarget,
 ) -> Result<Answer, Refusal> {
     let mut answer = match (verb, target.sub.as_str()) {
         (Verb::Delete, _) | (_, "eviction") => remove(cluster, call, target).await?,
@@ -66,7 +66,7 @@ pub async fn answer(
     Ok(answer)
 }
 
-async fn remove(cluster: &(impl Source + Sink), call: &mut Call, target: &Target) -> Result<Answer, Refusal> {
+async fn remove(cluster: &(impl Source + Sink), call: &mut Call, target: &RequestTarget) -> Result<Answer, Refusal> {
     let is_eviction = target.sub == "eviction";
     let body = call.object().await?;
     let body = if is_eviction { DeleteBody::of_eviction(body)? } else { DeleteBody::of_deletion(body)? };
@@ -83,16 +83,16 @@ async fn change(
     cluster: &(impl Source + Sink),
     call: &mut Call,
     verb: Verb,
-    target: &Target,
+    target: &RequestTarget,
 ) -> Result<Answer, Refusal> {
     let agent = call.header(USER_AGENT).to_owned();
     let (options, dry_run) = WriteOptions::read(&mut call.query, &agent, call.user.role)?;
     let store = Store::new(cluster, call, dry_run);
     let body: Value = call.body().await?;
     let change = match verb {
-        Verb::Patch => Change::Patch(body, PatchKind::read(&target.kind, call.media_type())?),
-        Verb::Update => Change::Replace(body),
-        Verb::Create | Verb::Get | Verb::Delete => Change::Create(body),
+        Verb::Patch => RequestedChange::Patch(body, PatchKind::read(&target.kind, call.media_type())?),
+        Verb::Update => RequestedChange::Replace(body),
+        Verb::Create | Verb::Get | Verb::Delete => RequestedChange::Create(body),
     };
     match target.sub.as_str() {
         "status" if !target.kind.stores_status() => {
@@ -104,18 +104,18 @@ async fn change(
 }
 
 struct ObjectWrite {
-    change: Change,
+    change: RequestedChange,
     options: WriteOptions,
     account: Option<Account>,
 }
 
 impl Decide for ObjectWrite {
-    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+    fn attempt(&self, world: &World, target: &RequestTarget) -> Result<Attempt, Refusal> {
         object::attempt(world, target, &self.change, &self.options)
     }
 
-    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
-        let mutated = mutated.map(Change::Mutated);
+    fn decide(&self, world: &World, target: &RequestTarget, mutated: Option<Value>) -> Result<Decision, Refusal> {
+        let mutated = mutated.map(RequestedChange::Mutated);
         let change = mutated.as_ref().unwrap_or(&self.change);
         if target.sub == "ephemeralcontainers" {
             return guest::decide(world, target, change, &self.options);

@@ -5,19 +5,24 @@ use skep_proto::model::Availability;
 use skep_proto::model::kube::placement::{NO_EXECUTE, NO_SCHEDULE, Taint};
 use skep_proto::model::role::Role;
 
-use super::change::{Change, changed};
+use super::change::{RequestedChange, changed};
 use super::store::{Decision, Write};
 use crate::options::WriteOptions;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::schema::rules::Causes;
 use crate::view::World;
 use crate::view::node::is_own_label;
 
-pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+pub fn decide(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     let name = target.name();
-    if matches!(change, Change::Create(_)) {
+    if matches!(change, RequestedChange::Create(_)) {
         return Err(Refusal::no_method("a node comes with docker swarm join"));
     }
     let node = world.node_named(name).ok_or_else(|| Refusal::not_found(kind, name))?;

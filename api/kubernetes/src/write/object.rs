@@ -6,7 +6,9 @@ use skep_proto::model::role::Role;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta};
 
-use super::change::{Change, PatchKind, changed, check_version, clean, field_manager, name_of, set_generation};
+use super::change::{
+    PatchKind, RequestedChange, changed, check_version, clean, field_manager, name_of, set_generation,
+};
 use super::claim::Binding;
 use super::store::{Decision, Write};
 use super::{admission, claim, docker, enforced, node, operate, pod, pod_security, service, template};
@@ -16,7 +18,7 @@ use crate::metadata::Metadata;
 use crate::options::WriteOptions;
 use crate::patch::{self, Layout};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
 use crate::view::workload::has_ended;
@@ -25,7 +27,12 @@ use crate::webhook::admission::Attempt;
 use crate::webhook::config::Operation;
 use crate::{custom, token};
 
-pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+pub fn decide(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     match kind.kind {
         "Node" => node::decide(world, target, change, options),
@@ -34,7 +41,12 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
 }
 
 /// What the mutating webhooks are sent: the object with its defaults, not yet validated.
-pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Attempt, Refusal> {
+pub fn attempt(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Attempt, Refusal> {
     let kind = &target.kind;
     let name = name_of(target, change)?;
     let document = world.document(kind, target.namespace(), &name);
@@ -50,13 +62,18 @@ pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteO
 }
 
 /// A write to the `…/status` of a kind that stores none.
-pub fn computed_status(world: &World, target: &Target) -> Result<Decision, Refusal> {
+pub fn computed_status(world: &World, target: &RequestTarget) -> Result<Decision, Refusal> {
     let live = world.get(&target.kind, target.namespace(), target.name());
     let warning = "the status is computed by skep: the write has no effect".to_owned();
     Ok(Decision::new([], live.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?, vec![warning]))
 }
 
-fn stored(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+fn stored(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let name = name_of(target, change)?;
@@ -121,14 +138,14 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
 /// The object that the client asks for, with the owners of its fields, and warnings about its form.
 fn asked(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     name: &str,
     live: Option<&Value>,
     document: Option<&Document>,
-    change: &Change,
+    change: &RequestedChange,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
-    let is_mutated = matches!(change, Change::Mutated(_));
+    let is_mutated = matches!(change, RequestedChange::Mutated(_));
     let (mut object, warnings) = match options.role {
         Role::Operator | Role::Viewer if !is_mutated => operate::changed(world, target, live, change, options)?,
         Role::Admin | Role::Operator | Role::Viewer => changed(target, name, live, change, options)?,
@@ -137,7 +154,7 @@ fn asked(
     let Some(live) = live else { return Ok((object, warnings)) };
     let record = (target.kind.kind == "Pod").then(|| world.record(target.namespace(), name)).flatten();
     check_version(&target.kind, change, &object, live, document.or(record.as_ref().map(|record| &*record.document)))?;
-    if !is_mutated && (!matches!(change, Change::Patch(_, PatchKind::Apply)) || options.role < Role::Admin) {
+    if !is_mutated && (!matches!(change, RequestedChange::Patch(_, PatchKind::Apply)) || options.role < Role::Admin) {
         // Who writes `stringData` owns those keys of `data`.
         if target.kind.kind == "Secret" {
             admission::add_defaults(&target.kind, &mut object);
@@ -150,7 +167,7 @@ fn asked(
 /// Applies the rules of single kinds. Returns a write that must come first.
 fn follow_kind(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     live: Option<&Value>,
     before: Option<&Value>,
     object: &mut Value,
@@ -196,7 +213,7 @@ fn complete(world: &World, kind: &Kind, before: Option<&Value>, object: &mut Val
 }
 
 /// Gives an object the name and namespace of the request.
-fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut Value) -> Result<(), Refusal> {
+fn place(world: &World, target: &RequestTarget, name: &str, exists: bool, object: &mut Value) -> Result<(), Refusal> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let differs =
@@ -227,7 +244,7 @@ fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut 
 }
 
 /// For an object that is shown but not stored.
-fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Refusal> {
+fn check_changeable(world: &World, target: &RequestTarget, name: &str) -> Result<(), Refusal> {
     let advice = match target.kind.kind {
         "Endpoints" => "lists the pods that its Service selects: change that",
         "EndpointSlice" => "follows the selector or the Endpoints of its Service: change those",

@@ -6,13 +6,13 @@
 
 use serde_json::{Value, json};
 
-use super::change::{self, Change};
+use super::change::{self, RequestedChange};
 use super::template::with_defaults;
 use crate::kinds::Kind;
 use crate::options::WriteOptions;
 use crate::patch;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::hidden::{HIDDEN_TEMPLATE, hide, hide_template};
 use crate::view::revision::{self, without_empty, without_hash};
@@ -33,9 +33,9 @@ pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration
 /// 403 for a change that only admins may make.
 pub fn changed(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     live: Option<&Value>,
-    change: &Change,
+    change: &RequestedChange,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
     let kind = &target.kind;
@@ -67,7 +67,7 @@ pub fn changed(
 }
 
 /// The earlier template that the client asks for, as it is stored.
-fn undone(world: &World, target: &Target, seen: &Value, asked: &Value) -> Option<Value> {
+fn undone(world: &World, target: &RequestTarget, seen: &Value, asked: &Value) -> Option<Value> {
     let wanted = without_empty(&asked["spec"]["template"]);
     let revisions = world.revisions(&target.kind, target.namespace(), target.name());
     let mut templates = revisions.iter().map(|(_, old)| with_defaults(&without_hash(revision::template(old))));

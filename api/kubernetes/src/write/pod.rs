@@ -10,7 +10,7 @@ use super::admission;
 use super::change::clean;
 use super::store::{Decision, Write};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::schema::complete;
 use crate::schema::rules::Causes;
 use crate::selector::selects;
@@ -25,7 +25,7 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 ///
 /// # Errors
 /// 422 if more of its spec changes than Kubernetes allows.
-pub fn update(target: &Target, live: &Value, document: &Document, object: &mut Value) -> Result<(), Refusal> {
+pub fn update(target: &RequestTarget, live: &Value, document: &Document, object: &mut Value) -> Result<(), Refusal> {
     let stored = meta::stored(document);
     let mut spec = std::mem::take(&mut object["spec"]);
     object["spec"] = stored["spec"].clone();
@@ -58,7 +58,7 @@ pub fn update(target: &Target, live: &Value, document: &Document, object: &mut V
 /// A write to a workload's pod.
 pub fn record(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     live: &Value,
     mut object: Value,
     mut warnings: Vec<String>,
@@ -108,7 +108,7 @@ fn set_status(object: &mut Value, live: &Value, stored: &Value) {
 }
 
 /// Kubernetes would release the pod, and start another one.
-fn stays_a_replica(world: &World, target: &Target, live: &Value, object: &Value) -> Option<String> {
+fn stays_a_replica(world: &World, target: &RequestTarget, live: &Value, object: &Value) -> Option<String> {
     let origin = Origin::of_task(&world.pod_task(target.namespace(), target.name())?.task);
     let workload = world.get(crate::kinds::known(origin.kind), &origin.namespace, &origin.name)?;
     let is_selected = |pod: &Value| selects(&workload["spec"]["selector"], &pod["metadata"]["labels"]);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skep_proto::model::autoscale::Autoscale;
 
-use super::change::{Change, PatchKind};
+use super::change::{PatchKind, RequestedChange};
 use super::object;
 use super::store::{Answer, Decide, Decision, Store};
 use crate::custom::definition::{ScalePaths, at};
@@ -14,7 +14,7 @@ use crate::kinds::Kind;
 use crate::options::{WriteOptions, typed};
 use crate::patch;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::webhook::admission::Attempt;
 use crate::webhook::config::Operation;
@@ -48,13 +48,18 @@ struct Status {
     selector: String,
 }
 
-pub fn get_scale(world: &World, target: &Target) -> Result<Value, Refusal> {
+pub fn get_scale(world: &World, target: &RequestTarget) -> Result<Value, Refusal> {
     let object = world.get(&target.kind, target.namespace(), target.name());
     Ok(show(&target.kind, &object.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?))
 }
 
 /// `PUT` of a `Scale`, or a patch of it.
-pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: WriteOptions) -> Result<Answer, Refusal> {
+pub async fn set(
+    store: &Store<'_>,
+    target: &RequestTarget,
+    change: RequestedChange,
+    options: WriteOptions,
+) -> Result<Answer, Refusal> {
     // The patch of the workload is no apply.
     let options = WriteOptions { force: false, ..options };
     let answer = store.settle(target, Arc::new(Scaling { change, options })).await?;
@@ -62,18 +67,20 @@ pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: Wr
 }
 
 struct Scaling {
-    change: Change,
+    change: RequestedChange,
     options: WriteOptions,
 }
 
 impl Decide for Scaling {
-    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+    fn attempt(&self, world: &World, target: &RequestTarget) -> Result<Attempt, Refusal> {
         let old = get_scale(world, target)?;
         let mut scale = old.clone();
         match &self.change {
-            Change::Create(body) | Change::Replace(body) | Change::Mutated(body) => scale.clone_from(body),
-            Change::Patch(body, PatchKind::Json) => patch::json(&mut scale, body)?,
-            Change::Patch(body, PatchKind::Merge | PatchKind::Strategic | PatchKind::Apply) => {
+            RequestedChange::Create(body) | RequestedChange::Replace(body) | RequestedChange::Mutated(body) => {
+                scale.clone_from(body)
+            }
+            RequestedChange::Patch(body, PatchKind::Json) => patch::json(&mut scale, body)?,
+            RequestedChange::Patch(body, PatchKind::Merge | PatchKind::Strategic | PatchKind::Apply) => {
                 patch::merge(&mut scale, body)
             }
         }
@@ -81,7 +88,7 @@ impl Decide for Scaling {
         Ok(Attempt::new(Operation::Update, scale, old))
     }
 
-    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
+    fn decide(&self, world: &World, target: &RequestTarget, mutated: Option<Value>) -> Result<Decision, Refusal> {
         let scale = mutated.unwrap_or(self.attempt(world, target)?.object);
         if let Some(negative) = scale["spec"]["replicas"].as_i64().filter(|replicas| *replicas < 0) {
             let why = format!("Invalid value: {negative}: must be greater than or equal to 0");
@@ -93,7 +100,8 @@ impl Decide for Scaling {
         let mut patch =
             path.rsplit('.').filter(|key| !key.is_empty()).fold(json!(spec.replicas), |value, key| json!({key: value}));
         patch["metadata"] = json!({"resourceVersion": resource_version});
-        let mut decision = object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &self.options)?;
+        let mut decision =
+            object::decide(world, target, &RequestedChange::Patch(patch, PatchKind::Merge), &self.options)?;
         decision.answer.warnings.extend(autoscaling(world, target).map(|Autoscale { min, max, .. }| {
             format!("replicas has no effect while {} is autoscaled from {min} to {max}", target.name())
         }));
@@ -101,7 +109,7 @@ impl Decide for Scaling {
     }
 }
 
-fn autoscaling(world: &World, target: &Target) -> Option<Autoscale> {
+fn autoscaling(world: &World, target: &RequestTarget) -> Option<Autoscale> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let name = target.name();

@@ -23,7 +23,7 @@ use crate::kinds::{self, Kind};
 use crate::options::DryRun;
 use crate::planner::missing_revision;
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::view::origin::Origin;
 use crate::view::{World, meta};
 use crate::watch::computed;
@@ -91,9 +91,9 @@ impl Decision {
 /// A request as pure functions of the state. Webhooks are called between them.
 pub trait Decide: Send + Sync + 'static {
     /// What webhooks are asked about.
-    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal>;
+    fn attempt(&self, world: &World, target: &RequestTarget) -> Result<Attempt, Refusal>;
     /// `mutated` is the object of the attempt, if a webhook has changed it.
-    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal>;
+    fn decide(&self, world: &World, target: &RequestTarget, mutated: Option<Value>) -> Result<Decision, Refusal>;
 }
 
 pub struct Store<'a> {
@@ -116,12 +116,12 @@ impl<'a> Store<'a> {
     }
 
     /// The target, with its objects in its version.
-    pub async fn converted(&self, world: &World, target: &Target) -> Result<Target, Refusal> {
+    pub async fn converted(&self, world: &World, target: &RequestTarget) -> Result<RequestTarget, Refusal> {
         conversion::of_target(self.source.caller(), world, target).await
     }
 
     /// Decides on the current state and writes. Retries when another client has changed the object.
-    pub async fn settle(&self, target: &Target, request: Arc<dyn Decide>) -> Result<Answer, Refusal> {
+    pub async fn settle(&self, target: &RequestTarget, request: Arc<dyn Decide>) -> Result<Answer, Refusal> {
         'tries: for _ in 0..TRIES {
             let world = self.current().await?;
             let Decision { writes, mut answer, reread } = self.decide(&world, target, Arc::clone(&request)).await?;
@@ -140,7 +140,7 @@ impl<'a> Store<'a> {
             }
             if reread.is_some() {
                 let world = self.source.latest();
-                let stored = self.converted(&world, &Target { name: reread, ..target.clone() }).await?;
+                let stored = self.converted(&world, &RequestTarget { name: reread, ..target.clone() }).await?;
                 answer.object = world.get(&stored.kind, stored.namespace(), stored.name()).unwrap_or(answer.object);
             }
             return Ok(answer);
@@ -148,7 +148,12 @@ impl<'a> Store<'a> {
         Err(Refusal::conflict(&target.kind, target.name()))
     }
 
-    async fn decide(&self, world: &World, target: &Target, request: Arc<dyn Decide>) -> Result<Decision, Refusal> {
+    async fn decide(
+        &self,
+        world: &World,
+        target: &RequestTarget,
+        request: Arc<dyn Decide>,
+    ) -> Result<Decision, Refusal> {
         let target = if target.name.is_some() { self.converted(world, target).await? } else { target.clone() };
         let inputs = || (Arc::clone(&request), world.clone(), target.clone());
         let decide = |mutated| {

@@ -32,7 +32,7 @@ use crate::kinds::{Class, DEFINITION, KINDS, Kind, known};
 use crate::planner::Step;
 use crate::rbac::Account;
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::testing::{Cluster, Unreachable};
 use crate::view::World;
 use crate::view::hidden::hide;
@@ -101,11 +101,11 @@ async fn send_as(
     let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None, stacks: Vec::new() };
     let mut call = Call::new(user, request.body(Body::from(body.to_string())).expect("a request"));
     let custom = || {
-        Target::read_with(&call.path, |group, version, plural| {
+        RequestTarget::read_with(&call.path, |group, version, plural| {
             Definitions::default().find(&cluster.world(), group, version, plural)
         })
     };
-    let target = Target::read(&call.path).or_else(custom).ok_or_else(|| Refusal::bad("no such path"))?;
+    let target = RequestTarget::read(&call.path).or_else(custom).ok_or_else(|| Refusal::bad("no such path"))?;
     let verb = target.verb(&call.method)?;
     crate::review::authorize(&call.user, verb, &target)?;
     if let Some(account) = &account {

@@ -38,7 +38,7 @@ pub enum Fault {
 
 /// A node, or the link between two nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
+pub struct FaultTarget {
     pub node: String,
     pub peer: Option<String>,
 }
@@ -46,7 +46,7 @@ pub struct Target {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Faults {
     /// At most one fault of each kind for a target.
-    active: Vec<(Target, Fault)>,
+    active: Vec<(FaultTarget, Fault)>,
     /// The processes that hold frames back, by their delay in milliseconds.
     delay_lines: BTreeMap<u64, ProcessId>,
     /// The conntrack zone of the latest NAT.
@@ -54,7 +54,7 @@ pub struct Faults {
 }
 
 /// Adds a fault, or replaces the target's fault of that kind.
-pub fn inject(dir: &Path, state: &mut LabState, target: &Target, fault: Fault) -> anyhow::Result<()> {
+pub fn inject(dir: &Path, state: &mut LabState, target: &FaultTarget, fault: Fault) -> anyhow::Result<()> {
     let before = state.faults.active.clone();
     state.faults.set(target, fault);
     apply(dir, state, target, fault).inspect_err(|_| {
@@ -65,7 +65,7 @@ pub fn inject(dir: &Path, state: &mut LabState, target: &Target, fault: Fault) -
 }
 
 /// Ends the faults of a target. Returns whether it had any.
-pub fn heal(dir: &Path, state: &mut LabState, target: &Target) -> anyhow::Result<bool> {
+pub fn heal(dir: &Path, state: &mut LabState, target: &FaultTarget) -> anyhow::Result<bool> {
     let ended: Vec<_> = state.faults.active.extract_if(.., |(of, _)| of == target).collect();
     ended.iter().try_for_each(|(target, fault)| apply(dir, state, target, *fault))?;
     Ok(!ended.is_empty())
@@ -82,7 +82,7 @@ pub fn reconnect(dir: &Path, state: &mut LabState) -> anyhow::Result<()> {
 }
 
 /// Makes the kernel agree with the state, for one kind of fault.
-fn apply(dir: &Path, state: &mut LabState, target: &Target, kind: Fault) -> anyhow::Result<()> {
+fn apply(dir: &Path, state: &mut LabState, target: &FaultTarget, kind: Fault) -> anyhow::Result<()> {
     match kind {
         // The process that delays flushes reads `lab.json`.
         Fault::SlowDisk(_) => Ok(()),
@@ -100,7 +100,7 @@ fn spawn(dir: &Path, arguments: [&str; 2], stdin: Stdio, stdout: Stdio) -> anyho
     network::on_bridge(dir, || command.spawn().with_context(|| format!("starting skep lab {}", arguments[0])))
 }
 
-impl Target {
+impl FaultTarget {
     /// The order of a pair does not matter.
     pub fn new(a: &str, b: Option<&str>) -> Self {
         Self { node: b.map_or(a, |b| a.min(b)).to_owned(), peer: b.map(|b| a.max(b).to_owned()) }
@@ -116,7 +116,7 @@ impl Target {
 impl Faults {
     /// The faults of a node and of its links, in words.
     pub fn describe(&self, node: &str) -> Vec<String> {
-        let describe = |(target, fault): &(Target, Fault)| match &target.peer {
+        let describe = |(target, fault): &(FaultTarget, Fault)| match &target.peer {
             None => (target.node == node).then(|| fault.to_string()),
             Some(peer) if target.node == node => Some(format!("{fault} to {peer}")),
             Some(peer) => (peer == node).then(|| format!("{fault} to {}", target.node)),
@@ -124,7 +124,7 @@ impl Faults {
         self.active.iter().filter_map(describe).collect()
     }
 
-    fn set(&mut self, target: &Target, fault: Fault) {
+    fn set(&mut self, target: &FaultTarget, fault: Fault) {
         let kind = std::mem::discriminant(&fault);
         self.active.retain(|(of, old)| of != target || std::mem::discriminant(old) != kind);
         self.active.push((target.clone(), fault));
@@ -159,10 +159,10 @@ mod tests {
     #[test]
     fn a_fault_replaces_that_of_the_same_kind_and_target() {
         let mut faults = Faults::default();
-        faults.set(&Target::new("m1", None), Fault::Loss(1));
-        faults.set(&Target::new("m1", Some("w1")), Fault::Loss(2));
-        faults.set(&Target::new("w1", Some("m1")), Fault::Loss(3));
-        faults.set(&Target::new("m1", None), Fault::Delay(Duration::from_millis(150)));
+        faults.set(&FaultTarget::new("m1", None), Fault::Loss(1));
+        faults.set(&FaultTarget::new("m1", Some("w1")), Fault::Loss(2));
+        faults.set(&FaultTarget::new("w1", Some("m1")), Fault::Loss(3));
+        faults.set(&FaultTarget::new("m1", None), Fault::Delay(Duration::from_millis(150)));
         assert_eq!(faults.describe("m1"), ["loss 1%", "loss 3% to w1", "delay 150ms"]);
         assert_eq!(faults.describe("w1"), ["loss 3% to m1"]);
     }
@@ -170,9 +170,9 @@ mod tests {
     #[test]
     fn a_link_has_its_own_faults_and_those_of_both_ends() {
         let mut faults = Faults::default();
-        faults.set(&Target::new("m1", None), Fault::Loss(1));
-        faults.set(&Target::new("m1", Some("w1")), Fault::Loss(2));
-        faults.set(&Target::new("w2", None), Fault::Loss(3));
+        faults.set(&FaultTarget::new("m1", None), Fault::Loss(1));
+        faults.set(&FaultTarget::new("m1", Some("w1")), Fault::Loss(2));
+        faults.set(&FaultTarget::new("w2", None), Fault::Loss(3));
         let between = |a, b| faults.between(a, b).collect::<Vec<_>>();
         assert_eq!(between("w1", "m1"), [Fault::Loss(1), Fault::Loss(2)]);
         assert_eq!(between("m1", "w2"), [Fault::Loss(1), Fault::Loss(3)]);

@@ -41,7 +41,7 @@ enum Kind {
 
 /// Pods are counted in the order of [`Side::pods`].
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum RolloutStep {
     Release(u64),
     Toggle(usize),
     Delete(usize),
@@ -78,44 +78,44 @@ fn play(
     let kind = sides[0].kind;
     let mut pods = agreed(sides)?;
     let mut revision = 1;
-    let mut take = |step: Step, pods: &[Pod]| {
+    let mut take = |step: RolloutStep, pods: &[Pod]| {
         history.push(format!("{pods:?}: {step:?}"));
         sides.iter_mut().try_for_each(|side| side.take(step))?;
         agreed(sides)
     };
     while let Some(pod) = pods.iter().position(|pod| !pod.is_ready) {
-        pods = take(Step::Toggle(pod), &pods)?;
+        pods = take(RolloutStep::Toggle(pod), &pods)?;
     }
     for _ in 0..STEPS {
         let mut steps = std::iter::repeat_with(|| match (random.below(8), random.below(pods.len() as u64) as usize) {
-            (0, _) => Step::Release(revision + 1),
-            (1..=3, _) if pods.iter().all(|pod| pod.revision == revision) => Step::Release(revision + 1),
-            (1..=3, pod) => Step::Toggle(pods.iter().rposition(|pod| !pod.is_ready).unwrap_or(pod)),
-            (4..=6, pod) => Step::Toggle(pod),
-            (_, pod) => Step::Delete(pod),
+            (0, _) => RolloutStep::Release(revision + 1),
+            (1..=3, _) if pods.iter().all(|pod| pod.revision == revision) => RolloutStep::Release(revision + 1),
+            (1..=3, pod) => RolloutStep::Toggle(pods.iter().rposition(|pod| !pod.is_ready).unwrap_or(pod)),
+            (4..=6, pod) => RolloutStep::Toggle(pod),
+            (_, pod) => RolloutStep::Delete(pod),
         });
         let step =
             steps.find(|step| !is_known_to_differ(kind, settings, *step, &pods, revision)).expect("they never end");
-        revision += u64::from(matches!(step, Step::Release(_)));
+        revision += u64::from(matches!(step, RolloutStep::Release(_)));
         pods = take(step, &pods)?;
     }
     Ok(())
 }
 
 /// The differences that docs/reference/kubernetes.md lists.
-fn is_known_to_differ(kind: Kind, settings: &Value, step: Step, pods: &[Pod], revision: u64) -> bool {
+fn is_known_to_differ(kind: Kind, settings: &Value, step: RolloutStep, pods: &[Pod], revision: u64) -> bool {
     let partition = settings["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0) as usize;
     let awaits_update = |index: usize| {
         pods[index].revision != revision && index >= partition && settings["updateStrategy"]["type"] != "OnDelete"
     };
     match (kind, step) {
         // A ready member returns with the template that it had.
-        (Kind::StatefulSet, Step::Delete(pod)) => awaits_update(pod) && pods[pod].is_ready,
+        (Kind::StatefulSet, RolloutStep::Delete(pod)) => awaits_update(pod) && pods[pod].is_ready,
         // An unready member is replaced when it is its turn.
-        (Kind::StatefulSet, Step::Toggle(pod)) => (0..pods.len()).rfind(|pod| awaits_update(*pod)) == Some(pod),
-        (Kind::StatefulSet, Step::Release(_)) => pods.last().is_some_and(|pod| !pod.is_ready),
+        (Kind::StatefulSet, RolloutStep::Toggle(pod)) => (0..pods.len()).rfind(|pod| awaits_update(*pod)) == Some(pod),
+        (Kind::StatefulSet, RolloutStep::Release(_)) => pods.last().is_some_and(|pod| !pod.is_ready),
         // Kubernetes takes the daemons of several earlier revisions in a random order.
-        (Kind::DaemonSet, Step::Release(_)) => {
+        (Kind::DaemonSet, RolloutStep::Release(_)) => {
             pods.iter().filter(|pod| pod.is_ready).map(|pod| pod.revision).collect::<BTreeSet<_>>().len() > 1
         }
         _ => false,
@@ -224,16 +224,18 @@ impl Side<'_> {
         Ok(groups.concat())
     }
 
-    fn take(&mut self, step: Step) -> anyhow::Result<()> {
+    fn take(&mut self, step: RolloutStep) -> anyhow::Result<()> {
         let pods = self.pods()?;
         let pod = |index: usize| pods.get(index).context("a pod has vanished");
         match step {
-            Step::Release(revision) => {
+            RolloutStep::Release(revision) => {
                 let patch = json!({"spec": {"template": {"metadata": {"labels": {"revision": revision.to_string()}}}}});
                 self.client.call("PATCH", &format!("{}/app", self.collection()), MERGE_PATCH, &patch).map(drop)
             }
-            Step::Toggle(index) => self.toggle(pod(index)?),
-            Step::Delete(index) => self.client.call("DELETE", &self.path(pod(index)?), JSON, &Value::Null).map(drop),
+            RolloutStep::Toggle(index) => self.toggle(pod(index)?),
+            RolloutStep::Delete(index) => {
+                self.client.call("DELETE", &self.path(pod(index)?), JSON, &Value::Null).map(drop)
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use http::Method;
 use skep_docker_json::types::container::ContainerCreated;
-use skep_docker_json::types::files::Change;
+use skep_docker_json::types::files::FilesystemChange;
 use tokio::fs::File;
 
 use crate::client::{Client, encode, output, parse, whole};
@@ -55,8 +55,8 @@ pub struct CommitFlags {
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
     let path = format!("/containers/{}/changes", encode(&flags.container));
-    let changes: Option<Vec<Change>> = client.get(&path).await?;
-    for Change { path, kind } in changes.unwrap_or_default() {
+    let changes: Option<Vec<FilesystemChange>> = client.get(&path).await?;
+    for FilesystemChange { path, kind } in changes.unwrap_or_default() {
         println!("{} {path}", ["C", "A", "D"].get(usize::from(kind)).unwrap_or(&"?"));
     }
     Ok(())

@@ -64,7 +64,7 @@ impl LogsFlags {
 }
 
 /// What the argument names.
-struct Target {
+struct LogSource {
     subject: Subject,
     /// Docker's route for its log; `None` if it no longer exists.
     path: Option<String>,
@@ -74,7 +74,7 @@ struct Target {
 }
 
 pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
-    let Target { subject, path, raw, digits } = find(&flags, client).await?;
+    let LogSource { subject, path, raw, digits } = find(&flags, client).await?;
     let LogFlags { details, follow, ref since, ref tail, timestamps } = flags.lines;
     let has_tail_of_each = tail != "all" && flags.grep.is_none() && flags.until.is_empty();
     // Following it ends with its container.
@@ -97,7 +97,7 @@ pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
     print(client, &search, &style).await
 }
 
-async fn find(flags: &LogsFlags, client: &Client) -> anyhow::Result<Target> {
+async fn find(flags: &LogsFlags, client: &Client) -> anyhow::Result<LogSource> {
     let id = encode(&flags.service);
     let mut subject = Subject::Service(flags.service.clone());
     let (path, spec, replicas) = match client.get::<Service>(&format!("/services/{id}")).await {
@@ -109,13 +109,15 @@ async fn find(flags: &LogsFlags, client: &Client) -> anyhow::Result<Target> {
                 subject = Subject::Task(task.id);
                 (format!("/tasks/{id}/logs"), task.spec, None)
             }
-            Err(error) if is_not_found(&error) => return Ok(Target { subject, path: None, raw: flags.raw, digits: 1 }),
+            Err(error) if is_not_found(&error) => {
+                return Ok(LogSource { subject, path: None, raw: flags.raw, digits: 1 });
+            }
             Err(error) => return Err(error),
         },
         Err(error) => return Err(error),
     };
     let raw = flags.raw || spec.container_spec.is_some_and(|container| container.tty);
-    Ok(Target { subject, path: Some(path), raw, digits: replicas.map_or(1, |count| count.to_string().len()) })
+    Ok(LogSource { subject, path: Some(path), raw, digits: replicas.map_or(1, |count| count.to_string().len()) })
 }
 
 /// As [`Names::find`], from what the history says.
