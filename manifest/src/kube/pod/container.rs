@@ -168,12 +168,7 @@ pub fn read(
     let by_default = if is_docker { None } else { default_pull(&container.image) };
     let own = part(&mut container);
     own.limits = resources::limits(&amounts.limits);
-    if own.role == Role::Init && (own.liveness.is_some() || own.readiness.is_some() || own.startup.is_some()) {
-        problems.add(
-            node.location,
-            "an init container ends by itself: it has no probes unless restartPolicy: Always makes it a sidecar",
-        );
-    }
+    check_probes(own, node, problems);
     if context.has_details() {
         expand_probes(own, &environment, |bytes| context.spend(bytes, node.location, problems));
     }
@@ -190,6 +185,16 @@ pub fn read(
     uses.requests.push(amounts.requests);
     pod.ports.extend(own_ports);
     Some(container)
+}
+
+fn check_probes(own: &PodContainer, node: &Node, problems: &mut Problems) {
+    let has_probe = own.liveness.is_some() || own.readiness.is_some() || own.startup.is_some();
+    if own.role == Role::Init && has_probe {
+        problems.add(
+            node.location,
+            "an init container ends by itself: it has no probes unless restartPolicy: Always makes it a sidecar",
+        );
+    }
 }
 
 /// Reads `envFrom` and `env`. Returns the variables that are known now, and whether those are all.
