@@ -12,7 +12,7 @@ use crate::names::is_subdomain;
 use crate::rbac::{Access, Account};
 use crate::refusal::Refusal;
 use crate::request::Call;
-use crate::request::{Target, Verb};
+use crate::request::{RequestTarget, Verb};
 use crate::selector::Selector;
 use crate::token;
 use crate::view::World;
@@ -20,7 +20,7 @@ use crate::view::hidden;
 
 /// # Errors
 /// 403 when the user's role does not allow the request.
-pub fn authorize(user: &Token, verb: Verb, target: &Target) -> Result<(), Refusal> {
+pub fn authorize(user: &Token, verb: Verb, target: &RequestTarget) -> Result<(), Refusal> {
     let verb = verb.as_str();
     let resource = target.kind.resource();
     let sub = &target.sub;
@@ -67,9 +67,10 @@ pub fn check_selector(user: &Token, kind: &Kind, selector: &Selector) -> Result<
 /// What a request about objects asks of an account. `fields` is its field selector.
 pub fn of_objects<'a>(
     verb: Verb,
-    target: &'a Target,
+    target: &'a RequestTarget,
     resource: &'a str,
-    (watches, fields): (bool, &'a str),
+    watches: bool,
+    fields: &'a str,
 ) -> Access<'a> {
     let verb = match (verb, &target.name, target.sub.as_str()) {
         // A WebSocket is opened with GET.
@@ -138,7 +139,7 @@ pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: 
             let asked = spec["audiences"].as_array().filter(|all| !all.is_empty());
             let is_wanted = |own: &String| asked.map_or(own == ISSUER, |all| all.iter().any(|one| one == own));
             match token::verify(world, spec["token"].as_str().unwrap_or_default(), now) {
-                Some((other, claims, _)) if claims.aud.iter().any(is_wanted) => {
+                Some(token::Verified { account: other, claims, .. }) if claims.aud.iter().any(is_wanted) => {
                     json!({"authenticated": true, "user": info(&other), "audiences": claims.aud})
                 }
                 _ => json!({"authenticated": false, "error": "invalid bearer token"}),

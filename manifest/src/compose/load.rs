@@ -103,7 +103,7 @@ fn name(
 }
 
 fn profiles(options: &Options, variables: &Variables) -> Vec<String> {
-    let listed = variables.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
+    let listed = if options.profiles.is_empty() { variables.get("COMPOSE_PROFILES") } else { None };
     let listed = listed.into_iter().flat_map(|v| v.split(',')).map(|p| p.trim().to_owned()).filter(|p| !p.is_empty());
     options.profiles.iter().cloned().chain(listed).collect()
 }
@@ -210,7 +210,7 @@ impl<'a> Loader<'a> {
         let default = [directory.join(Environment::dotenv(self.options.own_environment.as_ref()))];
         for path in files.unwrap_or(&default) {
             let file = EnvFile { path, is_raw: false, named_at: SourceLocation::default() };
-            match file.read_in((self.options, self.disk), outer, &mut variables, self.problems) {
+            match file.read_in(self.options, self.disk, outer, &mut variables, self.problems) {
                 Ok(()) => {}
                 Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::NotFound => {}
                 // Like Compose, ignores a directory with this name.

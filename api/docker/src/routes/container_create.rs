@@ -104,7 +104,10 @@ pub(crate) async fn create(
 /// The error for a name that no image can have. An id is no reference, but may name an image.
 fn malformed_reference(image: &str) -> Option<ApiError> {
     let is_id = image.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let error = image.parse::<Reference>().err().filter(|_| !is_id)?;
+    if is_id {
+        return None;
+    }
+    let error = image.parse::<Reference>().err()?;
     Some(ApiError::bad_request(error.to_string()))
 }
 
@@ -215,7 +218,7 @@ async fn find(app: &App, name: &str) -> Result<Container, ApiError> {
 /// the node can run a platform is up to its kernel (binfmt_misc).
 async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), ApiError> {
     let Ok(found) = app.engine().image(image).await else { return Ok(()) };
-    let (os, architecture) = normalized(platform);
+    let WantedPlatform { os, architecture } = normalized(platform);
     if os.is_none_or(|os| os == found.os) && architecture.is_none_or(|wanted| wanted == found.architecture) {
         return Ok(());
     }
@@ -225,14 +228,20 @@ async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), Ap
     )))
 }
 
+#[derive(Debug, PartialEq)]
+struct WantedPlatform<'a> {
+    os: Option<&'a str>,
+    architecture: Option<&'a str>,
+}
+
 /// Splits `linux/x86_64`, `amd64` or `linux` into operating system and architecture, in Go's names (containerd
 /// `platforms`).
-fn normalized(platform: &str) -> (Option<&str>, Option<&str>) {
+fn normalized(platform: &str) -> WantedPlatform<'_> {
     match platform.split('/').collect::<Vec<_>>()[..] {
-        [os @ ("linux" | "windows" | "darwin" | "freebsd")] => (Some(os), None),
-        [word] => (None, Some(go_architecture(word))),
-        [os, word, ..] => (Some(os), Some(go_architecture(word))),
-        [] => (None, None),
+        [os @ ("linux" | "windows" | "darwin" | "freebsd")] => WantedPlatform { os: Some(os), architecture: None },
+        [word] => WantedPlatform { os: None, architecture: Some(go_architecture(word)) },
+        [os, word, ..] => WantedPlatform { os: Some(os), architecture: Some(go_architecture(word)) },
+        [] => WantedPlatform { os: None, architecture: None },
     }
 }
 
@@ -242,9 +251,10 @@ mod tests {
 
     #[test]
     fn platforms_are_written_in_many_ways() {
-        assert_eq!(normalized("linux/x86_64"), (Some("linux"), Some("amd64")));
-        assert_eq!(normalized("linux/arm64/v8"), (Some("linux"), Some("arm64")));
-        assert_eq!(normalized("aarch64"), (None, Some("arm64")));
-        assert_eq!(normalized("linux"), (Some("linux"), None));
+        let wanted = |os, architecture| WantedPlatform { os, architecture };
+        assert_eq!(normalized("linux/x86_64"), wanted(Some("linux"), Some("amd64")));
+        assert_eq!(normalized("linux/arm64/v8"), wanted(Some("linux"), Some("arm64")));
+        assert_eq!(normalized("aarch64"), wanted(None, Some("arm64")));
+        assert_eq!(normalized("linux"), wanted(Some("linux"), None));
     }
 }

@@ -26,7 +26,7 @@ use skep_proto::model::{Task, TaskState};
 use crate::kinds::known;
 use crate::options::{LogOptions, ProcessOptions, Query};
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::view::{World, guest};
 use container::Container;
 use logs::Span;
@@ -35,7 +35,7 @@ use logs::Span;
 pub async fn answer(
     backend: &Backend,
     call: &mut Call,
-    target: &Target,
+    target: &RequestTarget,
     credential: Credential,
 ) -> Result<Response<Body>, Refusal> {
     let query = &mut call.query;
@@ -60,7 +60,7 @@ pub async fn answer(
 }
 
 /// The container that the request means, its node, and the part of its log.
-async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(Container, Span), Refusal> {
+async fn find(backend: &Backend, target: &RequestTarget, query: &mut Query) -> Result<(Container, Span), Refusal> {
     let world = World(backend.control()?.current_state().await?);
     let namespace = target.namespace();
     let name = target.name();
@@ -72,14 +72,14 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(
         let waits = || Refusal::bad(format!("pod {name} has not been started yet"));
         return Err(if exists { waits() } else { Refusal::not_found(known("Pod"), name) });
     };
-    let found = pod
+    let (_, position) = pod
         .container(&wanted)
         .ok_or_else(|| Refusal::bad(format!("container {wanted} is not valid for pod {name}")))?;
     let mut task = pod.task;
     let is_previous = query.is_true("previous");
     let is_waiting = target.sub == "log" && task.status.state < TaskState::Starting;
-    let status = |task: &Task| task.status.pod.as_ref()?.containers.get(found.1).cloned();
-    let in_task = status(&task).filter(|_| is_previous).and_then(|own| Span::previous(&own));
+    let status = |task: &Task| task.status.pod.as_ref()?.containers.get(position).cloned();
+    let in_task = if is_previous { status(&task).and_then(|own| Span::previous(&own)) } else { None };
     if (is_previous && in_task.is_none()) || is_waiting {
         // Between two restarts users want to know why the containers failed.
         let text = match is_previous {
@@ -88,9 +88,9 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(
         };
         task = world.last_run(&task).ok_or_else(|| Refusal::bad(text))?;
     }
-    let id = skep_proto::model::ContainerId::of_task(task.id, found.1);
+    let id = skep_proto::model::ContainerId::of_task(task.id, position);
     let node = task.node.ok_or_else(|| Refusal::bad(format!("pod {name} has no node yet")))?;
-    let is_tty = task.spec.containers.get(found.1).is_some_and(|spec| spec.tty);
+    let is_tty = task.spec.containers.get(position).is_some_and(|spec| spec.tty);
     let span = in_task.or_else(|| status(&task).as_ref().map(Span::latest)).unwrap_or_default();
     Ok((Container { remote: Arc::clone(&backend.remote), node, id, is_tty }, span))
 }

@@ -39,14 +39,14 @@ pub use history::History;
 use crate::kinds::Kind;
 use crate::options::WatchOptions;
 use crate::refusal::Refusal;
-use crate::request::{Form, Target};
+use crate::request::{Form, RequestTarget};
 use crate::selector::Selector;
 use crate::table;
 use crate::view::meta::version_of;
 use crate::view::{Key, LEASES, World};
 use crate::webhook::{Caller, conversion};
 use delta::{Entry, Object};
-use feed::{Joined, Step};
+use feed::{FeedUpdate, Joined};
 
 /// Interval between bookmarks, which keep an idle watcher from falling behind.
 const BOOKMARK: Duration = Duration::from_secs(30);
@@ -82,11 +82,13 @@ struct Watcher {
 pub async fn watch(
     control: &dyn ControlPlane,
     shared: Shared,
-    target: &Target,
+    target: &RequestTarget,
     WatchOptions { mut selector, from, initial_events, bookmarks, seconds }: WatchOptions,
     form: Form,
 ) -> Result<Response<Body>, Refusal> {
-    target.name.iter().for_each(|name| selector.only(name));
+    if let Some(name) = &target.name {
+        selector.only(name);
+    }
     let watcher =
         Watcher { kind: target.kind.clone(), namespace: target.namespace.clone(), selector, form, bookmarks, shared };
     let Joined { mut state, mut steps } = watcher.shared.feeds.join(&target.kind, control, &watcher.shared.caller);
@@ -238,12 +240,20 @@ impl Watcher {
     }
 
     fn follow(self: Arc<Self>, joined: Joined, end: Instant) -> BoxStream<'static, Bytes> {
-        let next = move |(watcher, Joined { mut state, mut steps }, mut due): (Arc<Self>, Joined, Instant)| async move {
+        struct Following {
+            watcher: Arc<Watcher>,
+            joined: Joined,
+            /// When the next bookmark is due.
+            due: Instant,
+        }
+
+        let next = move |following: Following| async move {
+            let Following { watcher, joined: Joined { mut state, mut steps }, mut due } = following;
             let mut events = Vec::new();
             match timeout_at(end.min(due), steps.recv()).await {
                 _ if Instant::now() >= end => return None,
                 Ok(Ok(step)) => {
-                    let Step { state: new, entries } = &*step;
+                    let FeedUpdate { state: new, entries } = &*step;
                     events = watcher.events(entries, &state, new, state.index());
                     state = Arc::clone(new);
                 }
@@ -259,9 +269,9 @@ impl Watcher {
                     events.push(watcher.bookmark(&state, false));
                 }
             }
-            Some((stream::iter(events), (watcher, Joined { state, steps }, due)))
+            Some((stream::iter(events), Following { watcher, joined: Joined { state, steps }, due }))
         };
-        stream::unfold((self, joined, Instant::now() + BOOKMARK), next).flatten().boxed()
+        stream::unfold(Following { watcher: self, joined, due: Instant::now() + BOOKMARK }, next).flatten().boxed()
     }
 
     /// `version` replaces that of the object.

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use skep_backend::stacks::Step;
 use skep_proto::model::role::Role;
-use skep_proto::model::{Document, NodeState, Task, TaskState};
+use skep_proto::model::{Document, NodeState, ServiceId, Task, TaskState};
 
 use super::claim;
 use super::object::to_document;
 use super::store::{Answer, Decide, Decision, Store, Write};
 use crate::collector::deletion::Deletion;
-use crate::kinds::{Class, known};
+use crate::kinds::{Class, Kind, known};
 use crate::metadata::{Metadata, ORPHAN};
 use crate::options::{DeleteOptions, Propagation};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::selector::{Selector, matches_label_selector};
 use crate::types::pod::{Phase, Pod};
 use crate::view::World;
@@ -29,7 +29,7 @@ use crate::webhook::admission::Attempt;
 use crate::webhook::config::Operation;
 
 impl Decide for DeleteOptions {
-    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+    fn attempt(&self, world: &World, target: &RequestTarget) -> Result<Attempt, Refusal> {
         let kind = &target.kind;
         let namespace = target.namespace();
         let name = target.name();
@@ -47,7 +47,7 @@ impl Decide for DeleteOptions {
         Ok(attempt)
     }
 
-    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
+    fn decide(&self, world: &World, target: &RequestTarget, mutated: Option<Value>) -> Result<Decision, Refusal> {
         match (mutated, target.sub.as_str()) {
             (Some(_), _) => {
                 Err(Refusal::new(500, "InternalError", "an admission webhook attempted to modify a deletion"))
@@ -59,7 +59,7 @@ impl Decide for DeleteOptions {
 }
 
 /// Removes an object. The answer is the object if it is still terminating, otherwise a `Status`.
-fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
+fn decide(world: &World, target: &RequestTarget, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let DeleteOptions { grace_seconds, uid, version, propagation, role } = options;
     let kind = &target.kind;
     let namespace = target.namespace();
@@ -105,7 +105,8 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
             let metadata = json!({"name": name, "deletionTimestamp": time(world.0.now())});
             Write::Put(to_document(
                 kind,
-                ("", name),
+                "",
+                name,
                 None,
                 json!({"apiVersion": "v1", "kind": kind.kind, "metadata": metadata}),
             )?)
@@ -115,11 +116,11 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
         (_, None) if is_builtin(kind, namespace, name) => {
             return Ok(Decision::new([], done(target, &json!({"metadata": {"uid": ""}})), warnings));
         }
-        (_, None) => match world.docker_service(kind, namespace, name).filter(|_| kind.class == Class::Workload) {
+        (_, None) => match docker_workload(world, kind, namespace, name) {
             Some(_) if *propagation == Some(Propagation::Orphan) => {
                 return Err(Refusal::bad(format!("{name} is a service of docker, which cannot go without its pods")));
             }
-            Some((service, _)) => Write::RemoveService(service.id),
+            Some(service) => Write::RemoveService(service),
             None if kind.kind == "Job" => {
                 return Err(Refusal::no_method(format!(
                     "Job {name} is a run of a CronJob: delete that, or the service that it has left (docker service rm)"
@@ -148,7 +149,7 @@ fn orphans(document: &Document, propagation: Option<Propagation>) -> bool {
     }
 }
 
-fn stored(world: &World, target: &Target, document: &Document, mut deletion: Deletion) -> Vec<Write> {
+fn stored(world: &World, target: &RequestTarget, document: &Document, mut deletion: Deletion) -> Vec<Write> {
     if target.kind.kind == "Namespace" {
         // Its objects go with it, whatever the client asks for.
         deletion.propagation = None;
@@ -160,7 +161,7 @@ fn stored(world: &World, target: &Target, document: &Document, mut deletion: Del
     }
 }
 
-fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {
+fn answered(target: &RequestTarget, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {
     match writes.last() {
         Some(Write::Put(marked)) => {
             let mut object = live;
@@ -178,7 +179,7 @@ fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<Stri
 /// Removes all objects that a selector matches.
 pub async fn all(
     store: &Store<'_>,
-    target: &Target,
+    target: &RequestTarget,
     selector: &Selector,
     options: &DeleteOptions,
 ) -> Result<Answer, Refusal> {
@@ -191,9 +192,10 @@ pub async fn all(
     let mut warnings = Vec::new();
     for object in &found {
         let text = |key: &str| {
-            object["metadata"][key].as_str().filter(|_| key == "name" || kind.namespaced).map(str::to_owned)
+            let applies = key == "name" || kind.namespaced;
+            if applies { object["metadata"][key].as_str().map(str::to_owned) } else { None }
         };
-        let one = Target { namespace: text("namespace"), name: text("name"), ..target.clone() };
+        let one = RequestTarget { namespace: text("namespace"), name: text("name"), ..target.clone() };
         let options = options.clone();
         match store.settle(&one, Arc::new(options)).await {
             Ok(answer) => warnings = answer.warnings,
@@ -207,7 +209,7 @@ pub async fn all(
 }
 
 /// Stops a pod; its workload gets another one on a node that takes pods. Nothing replaces a bare pod, here as in Kubernetes.
-fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
+fn evict(world: &World, target: &RequestTarget, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let pod = world.get(&target.kind, target.namespace(), target.name());
     // `kubectl drain` continues where a pod is gone.
     let pod = pod.filter(|pod| !Pod::of(pod).has_ended());
@@ -224,7 +226,10 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
     let mut writes = Vec::new();
     let typed = Pod::of(pod);
     let is_exempt = typed.status.phase == Phase::Pending || typed.is_terminating();
-    for document in world.documents(kind, Some(namespace)).iter().filter(|_| !is_exempt) {
+    if is_exempt {
+        return Ok(writes);
+    }
+    for document in &world.documents(kind, Some(namespace)) {
         let mut object = document.object()?;
         if !matches_label_selector(&object["spec"]["selector"], &pod["metadata"]["labels"]) {
             continue;
@@ -252,9 +257,17 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
         }
         pending.insert(pod["metadata"]["name"].as_str().unwrap_or_default().to_owned(), pod["metadata"]["uid"].clone());
         object["status"] = json!({"evicted": pending});
-        writes.push(Write::Put(to_document(kind, (namespace, document.name()), Some(document), object)?));
+        writes.push(Write::Put(to_document(kind, namespace, document.name(), Some(document), object)?));
     }
     Ok(writes)
+}
+
+/// The service of Docker that is shown as this workload.
+fn docker_workload(world: &World, kind: &Kind, namespace: &str, name: &str) -> Option<ServiceId> {
+    if kind.class != Class::Workload {
+        return None;
+    }
+    world.docker_service(kind, namespace, name).map(|(service, _)| service.id)
 }
 
 fn for_admins() -> Refusal {
@@ -262,7 +275,7 @@ fn for_admins() -> Refusal {
 }
 
 /// A forced deletion frees the name of a StatefulSet's member without waiting for the nodes that do not answer.
-fn abandon_member(world: &World, target: &Target) -> Vec<Write> {
+fn abandon_member(world: &World, target: &RequestTarget) -> Vec<Write> {
     let pod = world.pod_task(target.namespace(), target.name()).map(|pod| pod.task);
     let Some(pod) = pod.filter(|task| Origin::of_task(task).kind == "StatefulSet") else { return Vec::new() };
     let removed = world.0.services_being_removed().into_iter();
@@ -277,7 +290,7 @@ fn abandon_member(world: &World, target: &Target) -> Vec<Write> {
 }
 
 /// `None` for a pod that only its finalizers hold.
-fn stop_pod(world: &World, target: &Target) -> Result<Option<Write>, Refusal> {
+fn stop_pod(world: &World, target: &RequestTarget) -> Result<Option<Write>, Refusal> {
     let name = target.name();
     let Some(pod) = world.pod_task(target.namespace(), name) else { return Ok(None) };
     // The job counts completions by its task records.
@@ -287,7 +300,7 @@ fn stop_pod(world: &World, target: &Target) -> Result<Option<Write>, Refusal> {
     Ok(Some(Write::StopTask(pod.task.id)))
 }
 
-fn done(target: &Target, live: &Value) -> Value {
+fn done(target: &RequestTarget, live: &Value) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
         "details": {"name": target.name(), "group": target.kind.group(), "kind": target.kind.plural(),
             "uid": live["metadata"]["uid"]}})

@@ -4,19 +4,24 @@ use serde_json::{Value, json};
 use skep_proto::model::TaskState;
 use skep_proto::model::kube::guest::{EphemeralContainer, LABEL};
 
-use super::change::{Change, changed};
+use super::change::{RequestedChange, changed};
 use super::object;
 use super::store::Decision;
 use crate::options::WriteOptions;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::guest::{TARGET, pod_name};
 
 /// What Kubernetes forbids in an ephemeral container.
 const FORBIDDEN: [&str; 6] = ["ports", "resources", "lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
-pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+pub fn decide(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let name = target.name();
@@ -27,7 +32,9 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     {
         let target = container.as_object_mut().and_then(|fields| fields.remove("targetContainerName"));
         crate::schema::complete("v1.Container", container);
-        target.into_iter().for_each(|name| container["targetContainerName"] = name);
+        if let Some(name) = target {
+            container["targetContainerName"] = name;
+        }
     }
     let list = |pod: &Value, key: &str| pod["spec"][key].as_array().cloned().unwrap_or_default();
     let known = list(&live, "ephemeralContainers");
@@ -45,15 +52,15 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
         }
         names.push(&container["name"]);
         let pod = guest_pod(world, target, &live, container.clone()).map_err(invalid)?;
-        let all = Target { name: None, sub: String::new(), ..target.clone() };
-        let Decision { writes, answer, .. } = object::decide(world, &all, &Change::Create(pod), options)?;
+        let all = RequestTarget { name: None, sub: String::new(), ..target.clone() };
+        let Decision { writes, answer, .. } = object::decide(world, &all, &RequestedChange::Create(pod), options)?;
         decision.writes.extend(writes);
         decision.answer.warnings.extend(answer.warnings);
     }
     Ok(decision)
 }
 
-fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value) -> Result<Value, String> {
+fn guest_pod(world: &World, target: &RequestTarget, host: &Value, mut container: Value) -> Result<Value, String> {
     let is_set = |key: &&str| container.get(key).is_some_and(|value| *value != json!({}));
     if let Some(key) = FORBIDDEN.into_iter().find(is_set) {
         return Err(format!("Forbidden: an ephemeral container cannot have {key}"));
@@ -71,14 +78,17 @@ fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value)
     let position = |name| pod.container(name).map(|(_, index)| index).ok_or(format!("Not found: the container {name}"));
     let spec = &host["spec"];
     let shared = (spec["shareProcessNamespace"] == true).then_some("");
-    let position = wanted.as_str().or(shared).map(position).transpose()?.filter(|_| spec["hostPID"] != true);
+    let position = wanted.as_str().or(shared).map(position).transpose()?;
+    let position = if spec["hostPID"] == true { None } else { position };
     let name = pod_name(target.name(), container["name"].as_str().unwrap_or_default());
     let guest = EphemeralContainer { host: pod.task.id, target: position };
     let annotations = json!({LABEL: guest.to_string(), TARGET: wanted.as_str().unwrap_or_default()});
     let mut spec = json!({"containers": [container], "restartPolicy": "Never", "automountServiceAccountToken": false,
         "terminationGracePeriodSeconds": 1, "tolerations": [{"operator": "Exists"}]});
     for key in ["nodeName", "hostPID", "securityContext", "imagePullSecrets", "serviceAccountName"] {
-        host["spec"].get(key).into_iter().for_each(|value| spec[key] = value.clone());
+        if let Some(value) = host["spec"].get(key) {
+            spec[key] = value.clone();
+        }
     }
     // The namespace that they belong to is the host's.
     spec.get_mut("securityContext").and_then(Value::as_object_mut).map(|context| context.remove("sysctls"));

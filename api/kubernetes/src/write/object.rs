@@ -6,7 +6,9 @@ use skep_proto::model::role::Role;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta};
 
-use super::change::{Change, PatchKind, changed, check_version, clean, field_manager, name_of, set_generation};
+use super::change::{
+    PatchKind, RequestedChange, changed, check_version, clean, field_manager, name_of, set_generation,
+};
 use super::claim::Binding;
 use super::store::{Decision, Write};
 use super::{admission, claim, docker, enforced, node, operate, pod, pod_security, service, template};
@@ -16,7 +18,7 @@ use crate::metadata::Metadata;
 use crate::options::WriteOptions;
 use crate::patch::{self, Layout};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
 use crate::view::workload::has_ended;
@@ -25,7 +27,12 @@ use crate::webhook::admission::Attempt;
 use crate::webhook::config::Operation;
 use crate::{custom, token};
 
-pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+pub fn decide(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     match kind.kind {
         "Node" => node::decide(world, target, change, options),
@@ -34,7 +41,12 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
 }
 
 /// What the mutating webhooks are sent: the object with its defaults, not yet validated.
-pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Attempt, Refusal> {
+pub fn attempt(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Attempt, Refusal> {
     let kind = &target.kind;
     let name = name_of(target, change)?;
     let document = world.document(kind, target.namespace(), &name);
@@ -42,7 +54,7 @@ pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteO
     let live = target.name.as_ref().and_then(|name| world.get(kind, target.namespace(), name));
     let (mut object, warnings) = match kind.kind {
         "Node" => changed(target, &name, live.as_ref(), change, options)?,
-        _ => asked(world, target, &name, (live.as_ref(), document.as_deref()), change, options)?,
+        _ => asked(world, target, &name, live.as_ref(), document.as_deref(), change, options)?,
     };
     admission::add_defaults(kind, &mut object);
     let operation = if live.is_some() { Operation::Update } else { Operation::Create };
@@ -50,13 +62,18 @@ pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteO
 }
 
 /// A write to the `…/status` of a kind that stores none.
-pub fn computed_status(world: &World, target: &Target) -> Result<Decision, Refusal> {
+pub fn computed_status(world: &World, target: &RequestTarget) -> Result<Decision, Refusal> {
     let live = world.get(&target.kind, target.namespace(), target.name());
     let warning = "the status is computed by skep: the write has no effect".to_owned();
     Ok(Decision::new([], live.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?, vec![warning]))
 }
 
-fn stored(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
+fn stored(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let name = name_of(target, change)?;
@@ -65,8 +82,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     document.as_ref().map(|document| document.object()).transpose()?;
     // No client writes an Event of skep's own, and looking for one would compute them all.
     let live = (kind.kind != "Event" || document.is_some()).then(|| world.get(kind, namespace, &name)).flatten();
-    let (mut object, mut warnings) =
-        asked(world, target, &name, (live.as_ref(), document.as_deref()), change, options)?;
+    let (mut object, mut warnings) = asked(world, target, &name, live.as_ref(), document.as_deref(), change, options)?;
     match (&live, &document) {
         (Some(live), None) if kind.kind == "Pod" => return pod::record(world, target, live, object, warnings),
         (Some(_), None) => check_changeable(world, target, &name)?,
@@ -74,7 +90,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
         _ => {}
     }
     let before = document.as_ref().map(|document| meta::completed(kind, document));
-    let earlier = follow_kind(world, target, (live.as_ref(), before.as_ref()), &mut object, &mut warnings)?;
+    let earlier = follow_kind(world, target, live.as_ref(), before.as_ref(), &mut object, &mut warnings)?;
     clean(kind, &mut object);
     if let Some(before) = before.as_ref().filter(|before| kind.kind == "Job" && has_ended(before)) {
         object["status"] = before["status"].clone();
@@ -82,7 +98,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     if let (None, Some(live)) = (&document, &live)
         && let Some((service, _)) = world.docker_service(kind, namespace, &name)
     {
-        match docker::decide(world, target, &service, (live, &object), options.role)? {
+        match docker::decide(world, target, &service, live, &object, options.role)? {
             docker::Outcome::Update(write) => {
                 if matches!(&write, Some(Write::UpdateService(_, _, spec)) if spec.task != service.spec.task) {
                     warnings.extend(pod_security::admit(world, kind, namespace, None, &object)?);
@@ -106,8 +122,12 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
             Write::RemoveDocument(document.id, document.meta.version)
         }
         known => {
-            known.zip(before.as_ref()).inspect(|before| template::keep_stored(world, kind, *before, &mut object));
-            Write::Put(to_document(kind, (namespace, &name), known, object)?)
+            if let Some(document) = known
+                && let Some(before) = &before
+            {
+                template::keep_stored(world, kind, document, before, &mut object);
+            }
+            Write::Put(to_document(kind, namespace, &name, known, object)?)
         }
     };
     let mut decision = Decision::new(earlier.into_iter().chain([write]), answer, warnings).rereading(&name);
@@ -118,13 +138,14 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
 /// The object that the client asks for, with the owners of its fields, and warnings about its form.
 fn asked(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     name: &str,
-    (live, document): (Option<&Value>, Option<&Document>),
-    change: &Change,
+    live: Option<&Value>,
+    document: Option<&Document>,
+    change: &RequestedChange,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
-    let is_mutated = matches!(change, Change::Mutated(_));
+    let is_mutated = matches!(change, RequestedChange::Mutated(_));
     let (mut object, warnings) = match options.role {
         Role::Operator | Role::Viewer if !is_mutated => operate::changed(world, target, live, change, options)?,
         Role::Admin | Role::Operator | Role::Viewer => changed(target, name, live, change, options)?,
@@ -133,7 +154,7 @@ fn asked(
     let Some(live) = live else { return Ok((object, warnings)) };
     let record = (target.kind.kind == "Pod").then(|| world.record(target.namespace(), name)).flatten();
     check_version(&target.kind, change, &object, live, document.or(record.as_ref().map(|record| &*record.document)))?;
-    if !is_mutated && (!matches!(change, Change::Patch(_, PatchKind::Apply)) || options.role < Role::Admin) {
+    if !is_mutated && (!matches!(change, RequestedChange::Patch(_, PatchKind::Apply)) || options.role < Role::Admin) {
         // Who writes `stringData` owns those keys of `data`.
         if target.kind.kind == "Secret" {
             admission::add_defaults(&target.kind, &mut object);
@@ -146,8 +167,9 @@ fn asked(
 /// Applies the rules of single kinds. Returns a write that must come first.
 fn follow_kind(
     world: &World,
-    target: &Target,
-    (live, before): (Option<&Value>, Option<&Value>),
+    target: &RequestTarget,
+    live: Option<&Value>,
+    before: Option<&Value>,
     object: &mut Value,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Write>, Refusal> {
@@ -191,7 +213,7 @@ fn complete(world: &World, kind: &Kind, before: Option<&Value>, object: &mut Val
 }
 
 /// Gives an object the name and namespace of the request.
-fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut Value) -> Result<(), Refusal> {
+fn place(world: &World, target: &RequestTarget, name: &str, exists: bool, object: &mut Value) -> Result<(), Refusal> {
     let kind = &target.kind;
     let namespace = target.namespace();
     let differs =
@@ -222,7 +244,7 @@ fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut 
 }
 
 /// For an object that is shown but not stored.
-fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Refusal> {
+fn check_changeable(world: &World, target: &RequestTarget, name: &str) -> Result<(), Refusal> {
     let advice = match target.kind.kind {
         "Endpoints" => "lists the pods that its Service selects: change that",
         "EndpointSlice" => "follows the selector or the Endpoints of its Service: change those",
@@ -241,7 +263,8 @@ fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Re
 /// For an object that the store would refuse, or that could not be read again.
 pub fn to_document(
     kind: &Kind,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
     stored: Option<&Document>,
     mut object: Value,
 ) -> Result<Document, Refusal> {
@@ -250,7 +273,7 @@ pub fn to_document(
         event::convert(known("Event"), &mut object);
     }
     let content = object.to_string();
-    if content.len() > DOCUMENT_BYTES || patch::measure(&object).1 > patch::MAX_DEPTH {
+    if content.len() > DOCUMENT_BYTES || patch::measure(&object).depth > patch::MAX_DEPTH {
         return Err(Refusal::too_large(format!(
             "{} \"{name}\" has {} bytes with its annotations and managed fields; an object has at most {DOCUMENT_BYTES}, \
              nested at most {} levels deep",
