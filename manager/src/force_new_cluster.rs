@@ -119,7 +119,10 @@ fn membership(config: &Config) -> ManagerMembership {
 
 /// The entries that make this node, which has a record, the only manager.
 fn entries(state: &State, config: &Config) -> Result<(Vec<Vec<Change>>, Vec<Dropped>), ManagerError> {
-    let own = state.nodes().get(config.node).filter(|_| state.cluster().is_some());
+    if state.cluster().is_none() {
+        return Err(ManagerError::NoState);
+    }
+    let own = state.nodes().get(config.node);
     let mut own = (**own.ok_or(ManagerError::NoState)?).clone();
     own.manager = Some(membership(config));
     own.spec.role = NodeRole::Manager;

@@ -131,7 +131,8 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let absent = || overview.services.iter().filter(|service| outage::is_absent(overview, service));
     let is_unknown =
         |service: &&ServiceOverview| outage::own_tasks(service).any(|task| outage::may_serve(overview, task));
-    let (absent, unknown) = (absent().count(), absent().filter(is_unknown).count());
+    let unknown = absent().filter(is_unknown).count();
+    let absent = absent().count();
     let down = overview.nodes.iter().filter(|node| node.is_lost()).count();
     let silent = overview.nodes.iter().filter(|node| node.is_silent()).count();
     let unwell = overview.nodes.iter().filter(|node| health::has_failed(overview, node)).count();

@@ -160,7 +160,7 @@ fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Va
         .collect();
     json!({
         "text": text, "content": text, "problems": problems, "resolved": resolved, "open": open,
-        "findings": findings, "resolved_keys": Vec::from_iter(over.keys()),
+        "findings": findings, "resolved_keys": over.keys().collect::<Vec<_>>(),
     })
 }
 

@@ -389,7 +389,8 @@ impl Overview {
     /// The record of a volume that exists once.
     pub fn volume(&self, name: &str) -> Option<&ClusterVolume> {
         let mut named = self.volumes.iter().filter(|record| record.name() == name);
-        named.next().filter(|_| named.next().is_none()).map(|record| &**record)
+        let first = named.next()?;
+        named.next().is_none().then_some(&**first)
     }
 
     pub fn node_of(&self, id: NodeId) -> Option<&NodeOverview> {

@@ -38,7 +38,7 @@ fn between(old: &State, new: &State, changes: &Changes) -> Vec<Event> {
     let authors: BTreeMap<(Kind, u128), &String> = authors.map(|(kind, id, author)| ((*kind, *id), author)).collect();
     let event = |(kind, id)| {
         let event = of_object(old, new, kind, id)?;
-        let author = authors.get(&(kind, id)).filter(|_| event.is_requested);
+        let author = if event.is_requested { authors.get(&(kind, id)) } else { None };
         Some(Event { author: author.map(|author| (*author).clone()).unwrap_or_default(), ..event })
     };
     touched.into_iter().filter_map(event).collect()
@@ -104,7 +104,10 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
         Kind::ClusterVolume => {
             let old = old.volumes().by_raw_id(id)?;
             let new = new.volumes().by_raw_id(id)?;
-            let recovery = old.recovery.as_ref().filter(|_| new.recovery.is_none() && old.owner != new.owner)?;
+            let recovery = old.recovery.as_ref()?;
+            if new.recovery.is_some() || old.owner == new.owner {
+                return None;
+            }
             let attributes = [("node.old", &old.owner_name), ("node.new", &new.owner_name)];
             let attributes = attributes.map(|(key, node)| (key.to_owned(), node.clone())).into();
             let action = if recovery.origin.is_some() { "restore" } else { "failover" };
@@ -200,7 +203,11 @@ fn service_update(old: &Service, new: &Service) -> Vec<Difference> {
         ("image", image(old), image(new)),
         ("replicas", replicas(old), replicas(new)),
         ("updatestate", state(old), state(new)),
-        ("decision", None, new.decision.as_ref().filter(|_| new.decision != old.decision).map(|d| d.text.clone())),
+        (
+            "decision",
+            None,
+            if new.decision == old.decision { None } else { new.decision.as_ref().map(|d| d.text.clone()) },
+        ),
     ]
 }
 

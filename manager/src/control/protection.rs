@@ -198,7 +198,10 @@ fn repository(state: &State, volume: Option<&str>, target: &str) -> Result<Repos
         Some(name) => (repository_of(name), state.volumes_named(name).first().map(|v| backups::target_of(state, v))),
         None => (STATE_REPOSITORY.into(), state.cluster().and_then(|c| Some(c.state_backups.as_ref()?.target.clone()))),
     };
-    let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
+    let target = match usual {
+        Some(usual) if target.is_empty() => usual,
+        _ => target.to_owned(),
+    };
     targets::access(state, &target, &path).map_err(to_control_error)
 }
 

@@ -38,7 +38,10 @@ impl Control {
     async fn next_state_backup(&self) -> Option<Timestamp> {
         let (mut state, mut watch) = self.parts.store.view_and_watch();
         loop {
-            let next = settings(&state).filter(|_| state.restore_mark().is_none()).and_then(|settings| {
+            let next = settings(&state).and_then(|settings| {
+                if state.restore_mark().is_some() {
+                    return None;
+                }
                 backups::next_run(&settings.history, &backups::calendar(&settings.schedule, "").ok()??)
             });
             if next.is_some() {
@@ -79,7 +82,10 @@ impl Control {
         let requested = asked.is_some();
         let StateBackups { target: usual, keep, history, .. } = settings(&state).cloned().unwrap_or_default();
         let target = asked.filter(|name| !name.is_empty()).unwrap_or(&usual);
-        let lineage = state.cluster().filter(|_| !requested).map(|cluster| cluster.id.to_string()).unwrap_or_default();
+        let lineage = match state.cluster() {
+            Some(cluster) if !requested => cluster.id.to_string(),
+            _ => String::new(),
+        };
         let sequence = (self.parts.clocks.cluster)().0.max(history.last.map_or(0, |last| last.sequence) + 1);
         let bytes = self.backup().await?;
         let repositories = &self.parts.repositories;

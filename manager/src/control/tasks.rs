@@ -35,7 +35,10 @@ impl Control {
         let state = self.read().await?;
         let mut ids = state.task_ids_by_prefix(reference);
         let not_found = || ControlError::NotFound { kind: "task", reference: reference.to_owned() };
-        let first = ids.next().filter(|_| !reference.is_empty()).ok_or_else(not_found)?;
+        if reference.is_empty() {
+            return Err(not_found());
+        }
+        let first = ids.next().ok_or_else(not_found)?;
         let others = ids.count();
         if others > 0 {
             return Err(ControlError::Ambiguous { kind: "task", reference: reference.to_owned(), matches: others + 1 });

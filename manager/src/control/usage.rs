@@ -67,7 +67,10 @@ fn location(
     network: NetworkId,
     nodes: &mut Nodes,
 ) -> Option<(Vec<IpNet>, Option<IpAddr>)> {
-    let reference = row.node.filter(|_| !row.is_dead())?;
+    if row.is_dead() {
+        return None;
+    }
+    let reference = row.node?;
     let mut own = state.attachments(handle, row).into_iter().find(|attachment| attachment.network == network)?;
     let node = state.nodes().lookup(reference)?;
     own.addresses.retain(|address| node.description.has(address));

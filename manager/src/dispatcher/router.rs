@@ -94,8 +94,12 @@ impl ChangeRouter {
         let directory = self.directory();
         let dirty = cell.take();
         let subscriptions = assignments.update_subscriptions(&directory, &dirty);
-        let resumed = subscriptions.added.iter().filter(|_| dirty.all).filter_map(|topic| topic.owner());
-        let draining = resumed.flat_map(|owner| directory.draining(owner)).collect();
+        let draining = if dirty.all {
+            let resumed = subscriptions.added.iter().filter_map(|topic| topic.owner());
+            resumed.flat_map(|owner| directory.draining(owner)).collect()
+        } else {
+            Vec::new()
+        };
         let released = self.routing.subscribe(session, (&subscriptions.added, &subscriptions.removed), draining);
         self.wake(released);
         Step { directory, dirty, subscriptions, serial: self.routing.serial() }

@@ -308,8 +308,11 @@ impl Serving {
 
     /// Asks the other managers too, since only the link between the node and this one may be cut.
     async fn probe(&self, node: &Node, others: &[SocketAddr]) -> Reach {
-        let probers = others.iter().copied().map(Some).chain([None]).filter(|_| node.description.wireguard.is_some());
-        let mut probes = FuturesUnordered::from_iter(probers.map(|manager| self.managers.probe(manager, node.index)));
+        let mut probes = FuturesUnordered::new();
+        if node.description.wireguard.is_some() {
+            let probers = others.iter().copied().map(Some).chain([None]);
+            probes.extend(probers.map(|manager| self.managers.probe(manager, node.index)));
+        }
         let first = async {
             while let Some(reach) = probes.next().await {
                 if reach != Reach::Nothing {

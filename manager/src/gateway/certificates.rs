@@ -54,15 +54,25 @@ impl Reconciler for Certificates {
     /// A host that has lost its routes waits for the next sweep.
     fn touched(&self, touched: &Touched, state: &State) -> Vec<String> {
         let mut hosts = Vec::new();
-        for object in touched.objects.iter().filter(|_| state.has_routes()) {
+        if !state.has_routes() {
+            return hosts;
+        }
+        for object in &touched.objects {
             if object.kind == Kind::Cluster {
                 return self.keys(state);
             }
-            let document = state.documents().at(object.handle).filter(|_| object.kind == Kind::Document);
-            let record = document.filter(|found| found.resource() == CertificateRecord::KIND.resource());
-            hosts.extend(record.filter(|found| is_retried(found)).map(|found| found.name().to_owned()));
-            let service = state.services().at(object.handle).filter(|_| object.kind == Kind::Service);
-            hosts.extend(service.into_iter().flat_map(|s| s.routes()).map(|route| route.host.clone()));
+            if object.kind == Kind::Document
+                && let Some(document) = state.documents().at(object.handle)
+                && document.resource() == CertificateRecord::KIND.resource()
+                && is_retried(document)
+            {
+                hosts.push(document.name().to_owned());
+            }
+            if object.kind == Kind::Service
+                && let Some(service) = state.services().at(object.handle)
+            {
+                hosts.extend(service.routes().iter().map(|route| route.host.clone()));
+            }
         }
         hosts
     }

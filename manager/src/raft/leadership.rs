@@ -99,7 +99,10 @@ fn learn_delay(shared: &Shared, acked: &mut Option<(u64, InstantOf<TypeConfig>)>
         let metrics = shared.raft.metrics();
         let metrics = metrics.borrow_watched();
         let has_others = metrics.membership_config.membership().voter_ids().nth(1).is_some();
-        metrics.last_quorum_acked.filter(|_| has_others).map(|at| (metrics.current_term, at.into_inner()))
+        match metrics.last_quorum_acked {
+            Some(at) if has_others => Some((metrics.current_term, at.into_inner())),
+            _ => None,
+        }
     };
     let before = std::mem::replace(acked, latest);
     if let Some(((_, since), _)) = before.zip(latest).filter(|(old, new)| old.0 == new.0 && old.1 < new.1) {

@@ -118,8 +118,12 @@ impl Pace {
         }
         let gap = self.last_call(term).map(|at| now - at);
         let is_news = gap.is_none_or(|gap| gap >= self.calm.1.min(self.patience(now)));
-        gap.into_iter().for_each(|gap| self.survived(gap, now));
-        (self.last_call, self.calm, self.ballots) = (Some((term, now)), (now, self.patience(now)), 0);
+        if let Some(gap) = gap {
+            self.survived(gap, now);
+        }
+        self.calm = (now, self.patience(now));
+        self.last_call = Some((term, now));
+        self.ballots = 0;
         is_news
     }
 

@@ -125,7 +125,8 @@ impl Reconciler for Stacks {
                 let planner = Arc::clone(&shell.parts.planners[*planner]);
                 let quiet = planner.quiet_period();
                 let quiet_at = changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY)));
-                match quiet_at.filter(|_| !quiet.is_zero()).max(*warm_at) {
+                let quiet_at = if quiet.is_zero() { None } else { quiet_at };
+                match quiet_at.max(*warm_at) {
                     Some(at) if at > now => vec![(key, at)],
                     _ => {
                         changed.remove(stack);

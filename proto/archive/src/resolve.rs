@@ -81,7 +81,8 @@ fn follow(root: &Node, path: &[u8]) -> io::Result<Place> {
 pub fn resolve_parent(root: &Node, path: &[u8]) -> io::Result<Place> {
     let clean = lexical(path);
     let names_directory = path.ends_with(b"/") || path.ends_with(b"/.");
-    let Some((name, parent)) = clean.split_last().filter(|_| !names_directory) else {
+    let last = if names_directory { None } else { clean.split_last() };
+    let Some((name, parent)) = last else {
         let place = resolve(root, path)?;
         return match &place.node {
             Some(node) if !node.is_dir() => Err(Errno::NOTDIR.into()),

@@ -77,7 +77,7 @@ impl Autoscale {
 
     pub fn of(spec: &ServiceSpec) -> Option<Self> {
         let is_replicated = matches!(spec.mode, ServiceMode::Replicated { .. });
-        Self::read(&spec.annotations.labels).ok().flatten().filter(|_| is_replicated)
+        if is_replicated { Self::read(&spec.annotations.labels).ok().flatten() } else { None }
     }
 
     /// The fewest tasks that a load or an update leaves. Only its stack puts a service to sleep that is `together`.

@@ -41,8 +41,10 @@ impl DnsProvider {
     /// [`DnsProviderError`].
     pub fn parse(text: &str) -> Result<Self, DnsProviderError> {
         let server = |server: &str| {
-            let url =
-                url::Url::parse(&format!("dns://{server}")).ok().filter(|_| !server.contains(['/', '@', '?', '#']))?;
+            if server.contains(['/', '@', '?', '#']) {
+                return None;
+            }
+            let url = url::Url::parse(&format!("dns://{server}")).ok()?;
             Some(Self::Rfc2136(format!("{}:{}", url.host_str()?, url.port().unwrap_or(53))))
         };
         let provider = match text.split_once(':') {

@@ -107,8 +107,8 @@ impl Container {
     /// The open ports that lead to it, on this node or on all.
     pub fn shown_ports(&self) -> impl Iterator<Item = &PortBinding> {
         let is_up = [ContainerStatus::Running, ContainerStatus::Paused].contains(&self.state.status);
-        let identity = self.config.identity.iter().filter(move |_| is_up);
-        self.ports.iter().chain(identity.flat_map(|identity| &identity.published))
+        let identity = if is_up { self.config.identity.as_ref() } else { None };
+        self.ports.iter().chain(identity.into_iter().flat_map(|identity| &identity.published))
     }
 }
 

@@ -166,8 +166,10 @@ impl Protection {
         if HOOK_LABELS.contains(&key) {
             return Err(LabelFault::OfService);
         }
-        let setting = settings::find(key).filter(|_| is_label(key));
-        let setting = setting.ok_or(LabelFault::Unknown)?;
+        if !is_label(key) {
+            return Err(LabelFault::Unknown);
+        }
+        let setting = settings::find(key).ok_or(LabelFault::Unknown)?;
         let invalid = || LabelFault::Invalid { kind: &setting.kind, value: value.to_owned() };
         match (key, setting.kind.parse(value).ok_or_else(invalid)?) {
             (BACKUP_LABEL, Value::Text("never")) => self.schedule.clear(),
@@ -285,7 +287,10 @@ impl FromStr for Retention {
     /// `daily=7,weekly=4`, or `all`.
     fn from_str(text: &str) -> Result<Self, RetentionError> {
         let mut this = Self::default();
-        for part in text.split(',').filter(|_| text != "all") {
+        if text == "all" {
+            return Ok(this);
+        }
+        for part in text.split(',') {
             let wrong = || RetentionError::Invalid { part: part.to_owned() };
             let (period, count) = part.trim().split_once('=').ok_or_else(wrong)?;
             let (_, field) = this.periods().into_iter().find(|(name, _)| *name == period).ok_or_else(wrong)?;

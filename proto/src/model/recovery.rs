@@ -151,7 +151,7 @@ pub struct SnapshotRequest {
 pub enum FindSnapshotError {
     #[error(
         "the volume {volume} has no snapshot {name}{}",
-        String::from_iter(.warnings.iter().flat_map(|one| ["; ", one]))
+        .warnings.iter().flat_map(|one| ["; ", one]).collect::<String>()
     )]
     Missing { volume: String, name: String, warnings: Vec<String> },
     #[error("several nodes have a snapshot {name} of {volume}: name one with --node")]

@@ -95,7 +95,9 @@ fn without_protection(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
     }
     let mut spec = spec.clone();
     for mount in spec.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
-        mount.volume.iter_mut().for_each(|volume| volume.labels.retain(|key, _| !protection::is_label(key)));
+        if let Some(volume) = &mut mount.volume {
+            volume.labels.retain(|key, _| !protection::is_label(key));
+        }
     }
     Cow::Owned(spec)
 }

@@ -129,7 +129,7 @@ impl From<Labels> for ServiceLabels {
 
 impl FromIterator<(String, String)> for ServiceLabels {
     fn from_iter<I: IntoIterator<Item = (String, String)>>(labels: I) -> Self {
-        Labels::from_iter(labels).into()
+        labels.into_iter().collect::<Labels>().into()
     }
 }
 

@@ -173,7 +173,9 @@ impl ServiceSpec {
             let Some(first) = same.next() else { continue };
             let volumes = std::iter::once(first).chain(same).flat_map(|mount| &mount.volume);
             let labels: Vec<_> = volumes.flat_map(|volume| &volume.labels).collect();
-            own.volume.iter_mut().for_each(|volume| _ = volume.labels.remove(crate::labels::BACKUP_KEEP_LABEL));
+            if let Some(volume) = &mut own.volume {
+                volume.labels.remove(crate::labels::BACKUP_KEEP_LABEL);
+            }
             for (key, value) in labels.into_iter().filter(|(key, _)| super::protection::is_label(key)) {
                 own.volume.get_or_insert_default().labels.insert(key.clone(), value.clone());
             }
@@ -232,7 +234,7 @@ impl Mount {
         }
         let driver = self.volume.as_ref()?.driver.as_ref().filter(|driver| driver.name == "local")?;
         let is_bind = driver.options.get("o")?.split(',').any(|option| ["bind", "rbind"].contains(&option));
-        driver.options.get("device").filter(|_| is_bind).map(String::as_str)
+        if is_bind { driver.options.get("device").map(String::as_str) } else { None }
     }
 
     /// The source of a named volume whose content is on the disk of one node.

@@ -53,7 +53,8 @@ pub enum Kind {
 /// Checks the key of a label or an annotation. It counts as being on all objects of `here`; messages name the first.
 pub fn of_key<'a>(key: &'a str, here: &[Object]) -> Option<Mistake<'a>> {
     let mistake = |kind, meant| Some(Mistake::new(key, here, kind, meant));
-    let Some(setting) = find(key).filter(|_| is_reserved(key)) else {
+    let setting = if is_reserved(key) { find(key) } else { None };
+    let Some(setting) = setting else {
         let meant = similar::label(key, here);
         let is_ours = is_reserved(&key[..key.floor_char_boundary(MAX_SHOWN)].to_ascii_lowercase());
         return if is_ours || meant.is_some() { mistake(Kind::Unknown, meant) } else { None };
@@ -95,9 +96,9 @@ pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Mistake<'_>> {
     let of_containers = of_containers.filter(move |mistake| !labels.contains_key(mistake.key));
     let volumes = containers.flat_map(|container| &container.mounts).flat_map(|mount| &mount.volume);
     let of_volumes = volumes.flat_map(|volume| of_labels(&volume.labels, Object::Volume));
-    let guards = similar::GUARDS.iter().map(|(guard, _)| *guard).filter(|_| spec.has_routes());
+    let guards = similar::GUARDS.iter().map(|(guard, _)| *guard);
     let has = |guard: &str| labels.keys().any(|key| find(key).is_some_and(|setting| setting.key == guard));
-    let lacking: Vec<_> = guards.filter(|guard| !has(guard)).into_iter().collect();
+    let lacking: Vec<_> = if spec.has_routes() { guards.filter(|guard| !has(guard)).collect() } else { Vec::new() };
     let is_open = lacking.len() == similar::GUARDS.len();
     let all_labels = spec.task.containers.iter().map(|container| &container.labels).chain([labels]);
     let is_unmatched =
@@ -163,7 +164,7 @@ fn of_route<'a>(key: &'a str, value: &str) -> Option<Mistake<'a>> {
         let takes_it = |option: &&Setting| option.kind.parse(value).is_some();
         let auth =
             similar::route_option(&name).filter(|option| option.key == ROUTE_FORWARD_AUTH_LABEL).filter(takes_it);
-        let cors = find(ROUTE_CORS_ORIGINS_LABEL).filter(|_| name == "cors").filter(takes_it);
+        let cors = if name == "cors" { find(ROUTE_CORS_ORIGINS_LABEL).filter(takes_it) } else { None };
         let meant = auth.or(cors).or(same.map(|(_, option)| option))?;
         return mistake(Kind::NotAnOption, Some(meant), auth.is_some());
     }
@@ -174,7 +175,8 @@ fn of_route<'a>(key: &'a str, value: &str) -> Option<Mistake<'a>> {
     };
     let is_networks = !name.is_empty() && value.split(',').all(|one| one.trim().parse::<IpNet>().is_ok());
     let meant = same.map(|(_, option)| option).or_else(|| similar::route_option(&name).filter(fits));
-    match meant.or_else(|| find(ROUTE_ALLOW_LABEL).filter(|_| is_networks)) {
+    let allow = if is_networks { find(ROUTE_ALLOW_LABEL) } else { None };
+    match meant.or(allow) {
         Some(meant) => mistake(Kind::NotAnOption, Some(meant), true),
         None if GUESSED_OPTIONS.split(' ').any(|guess| guess == name) => mistake(Kind::NotAnOption, None, true),
         None if parse_flag(value).is_some() || value.parse::<u64>().is_ok() => mistake(Kind::NotAHost, None, true),

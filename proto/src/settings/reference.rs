@@ -126,7 +126,7 @@ fn places(setting: &Setting) -> String {
 
 fn schema() -> Value {
     let keys = |object: Object| {
-        let mut keys = Map::from_iter(on(object).map(|setting| (setting.key.to_owned(), extension(setting))));
+        let mut keys: Map<_, _> = on(object).map(|setting| (setting.key.to_owned(), extension(setting))).collect();
         let labels = if object == Object::ComposeDeploy { Object::Service } else { Object::Container };
         keys.insert("labels".into(), self::labels(labels));
         let elsewhere =
@@ -160,7 +160,7 @@ fn labels(object: Object) -> Value {
     };
     let known = format!("^({})", all.map(pattern).into_iter().collect::<Vec<_>>().join("|"));
     let key = json!({"anyOf": [{"pattern": known}, {"not": {"pattern": "^(io\\.)?skep\\."}}]});
-    let properties = Map::from_iter(named.map(|setting| (setting.key.to_owned(), scalar(setting))));
+    let properties: Map<_, _> = named.map(|setting| (setting.key.to_owned(), scalar(setting))).collect();
     json!({"properties": properties, "propertyNames": key, "items": key})
 }
 
@@ -182,7 +182,7 @@ fn extension(setting: &Setting) -> Value {
         }
         (name.to_owned(), schema)
     };
-    let fields = Map::from_iter(setting.fields().into_iter().map(field));
+    let fields: Map<_, _> = setting.fields().into_iter().map(field).collect();
     let one =
         json!({"type": ["object", "string", "number", "boolean"], "properties": fields, "additionalProperties": false});
     let mut schema = match setting.key {

@@ -169,7 +169,7 @@ fn quoted(rest: &str, at: usize) -> Result<(Kind, usize), TemplateError> {
                     'u' | 'x' => {
                         let count = if c == 'u' { 4 } else { 2 };
                         let digits: String = chars.by_ref().take(count).map(|(_, c)| c).collect();
-                        let code = u32::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == count);
+                        let code = if digits.len() == count { u32::from_str_radix(&digits, 16).ok() } else { None };
                         // `\x` stands for a byte, which is only a character below 0x80.
                         let code = code.filter(|code| c == 'u' || *code < 0x80).and_then(char::from_u32);
                         code.ok_or_else(|| escape(&format!("\\{c}{digits}")))?.to_string()

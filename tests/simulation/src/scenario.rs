@@ -90,8 +90,12 @@ impl Scenario {
         let workers = rng.random_range(1..=5);
         let longest_delay = Duration::from_millis(rng.random_range(1..30));
         let Size { managers, workers } = size.unwrap_or(Size { managers, workers });
-        let faults = Fault::value_variants().iter().filter(|_| rng.random_ratio(2, 5));
-        let faults: Vec<Kind> = faults.copied().map(Kind::Fault).collect();
+        let mut faults = Vec::new();
+        for fault in Fault::value_variants() {
+            if rng.random_ratio(2, 5) {
+                faults.push(Kind::Fault(*fault));
+            }
+        }
         let work = Operation::value_variants().iter().filter(|kind| kind.is_essential() || rng.random_ratio(1, 2));
         let work: Vec<Kind> = work.copied().map(Kind::Operation).collect();
         let version = if rng.random_ratio(1, 4) { OLDEST_VERSION } else { CLUSTER_VERSION };
@@ -148,7 +152,11 @@ fn draw_hardships(rng: &mut StdRng) -> Vec<Hardship> {
     let (deaths, others): (Vec<Hardship>, Vec<_>) = Hardship::value_variants().iter().partition(|one| one.is_death());
     let count = rng.random_range(1..=2);
     let mut drawn: Vec<_> = others.sample(rng, count).copied().into_iter().collect();
-    drawn.extend(deaths.choose(rng).filter(|_| rng.random_ratio(3, 4)));
+    if let Some(death) = deaths.choose(rng)
+        && rng.random_ratio(3, 4)
+    {
+        drawn.push(*death);
+    }
     if rng.random_ratio(3, 5) { drawn } else { Vec::new() }
 }
 
@@ -156,7 +164,7 @@ fn draw_hardships(rng: &mut StdRng) -> Vec<Hardship> {
 fn draw_accidents(rng: &mut StdRng) -> Vec<Accident> {
     let mut drawn: Vec<Accident> = Vec::new();
     while drawn.len() < 3 && rng.random_ratio(2, 5) {
-        let again = drawn.last().filter(|_| rng.random()).copied();
+        let again = if !drawn.is_empty() && rng.random() { drawn.last().copied() } else { None };
         drawn.extend(again.or(Accident::value_variants().choose(rng).copied()));
     }
     drawn

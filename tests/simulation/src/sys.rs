@@ -99,7 +99,10 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
 
 /// Counts a write or flush. If it is to fail, sets `errno`.
 fn fails(file: c_int) -> bool {
-    let Some(failure) = WRITE_FAILURE.get().filter(|_| file > libc::STDERR_FILENO) else { return false };
+    let Some(failure) = WRITE_FAILURE.get() else { return false };
+    if file <= libc::STDERR_FILENO {
+        return false;
+    }
     let has_happened = failure.after == 0;
     WRITE_FAILURE.set(Some(WriteFailure { after: failure.after.saturating_sub(1), has_happened, ..failure }));
     if has_happened {

@@ -164,7 +164,9 @@ impl<S: Subscriber> Layer<S> for Logs {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut line = Line::default();
         event.record(&mut line);
-        Situation::logged_as(&line.message).into_iter().for_each(reach);
+        if let Some(situation) = Situation::logged_as(&line.message) {
+            reach(situation);
+        }
         let host = HOST.with_borrow(Clone::clone);
         detail(format_args!("  {host}: {}{:.1000}", line.message, line.fields));
     }

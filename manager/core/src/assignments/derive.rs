@@ -145,7 +145,7 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
             })
         })
         .collect();
-    let mesh = task.mesh.filter(|_| by_mesh);
+    let mesh = if by_mesh { task.mesh } else { None };
     if addresses.is_empty() && mesh.is_none() {
         return None;
     }
@@ -197,8 +197,10 @@ pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
 /// The names of a single task on a network: the name that Compose gives its container, and the aliases that contain the
 /// slot.
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
-    let service = task.service.filter(|_| !pre_deploy::is_step(task.spec_version));
-    let Some(service) = service.and_then(|id| view.service(id)) else { return Vec::new() };
+    if pre_deploy::is_step(task.spec_version) {
+        return Vec::new();
+    }
+    let Some(service) = task.service.and_then(|id| view.service(id)) else { return Vec::new() };
     // The name of a member belongs to the task that holds the member. A task that is only prepared does not hold it
     // yet.
     if task.desired == TaskState::Ready && Order::of(&service.spec).members.is_some() {

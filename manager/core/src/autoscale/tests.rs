@@ -190,9 +190,9 @@ fn a_bad_canary_is_rolled_back_without_touching_the_old_tasks() {
         site.update("first");
         site.update("second");
         assert_eq!(site.images(), ["image", "image", "second"]);
-        match site.running().into_iter().find(|task| !before.contains(&task.id)).filter(|_| ends) {
-            Some(task) => site.world.end(&task, TaskState::Failed, "exit 1"),
-            None => site.report(1.0, tally(225, 0), tally(25, 5)),
+        match site.running().into_iter().find(|task| !before.contains(&task.id)) {
+            Some(task) if ends => site.world.end(&task, TaskState::Failed, "exit 1"),
+            _ => site.report(1.0, tally(225, 0), tally(25, 5)),
         }
         site.plan();
         let expected = if ends { "has ended" } else { "canary failed 5 of 25 requests, before 0 of 225" };
@@ -299,7 +299,7 @@ fn a_leader_does_not_take_its_own_pause_for_idleness() {
 fn fails_in_watch(rng: &mut StdRng, per_second: u64, (before, after): (f64, f64)) -> bool {
     let mut tally = |seconds: u64, share: f64| {
         let requests = per_second * seconds;
-        Tally { requests, failures: (0..requests).filter(|_| rng.random_bool(share)).count() as u64 }
+        Tally { requests, failures: (0..requests).map(|_| u64::from(rng.random_bool(share))).sum() }
     };
     let old = tally(45, before);
     let mut new = Tally::default();
@@ -313,7 +313,8 @@ fn fails_in_watch(rng: &mut StdRng, per_second: u64, (before, after): (f64, f64)
 fn the_usual_errors_of_a_site_do_not_fail_its_update_and_many_more_do() {
     let mut rng = StdRng::seed_from_u64(0);
     for per_second in [1, 5, 20, 200] {
-        let mut failed = |shares| (0..1000).filter(|_| fails_in_watch(&mut rng, per_second, shares)).count();
+        let mut failed =
+            |shares| (0..1000).map(|_| usize::from(fails_in_watch(&mut rng, per_second, shares))).sum::<usize>();
         let counts = [(0.02, 0.02), (0.5, 0.5), (1.0, 1.0), (0.02, 1.0)].map(&mut failed);
         assert!(counts == [0, 0, 0, 1000], "{per_second}: {counts:?}");
     }

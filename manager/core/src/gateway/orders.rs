@@ -75,7 +75,10 @@ fn earlier_ports(service: &Service) -> BTreeMap<String, u16> {
     let is_over =
         |status: &UpdateStatus| matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let is_updating = service.update_status.as_ref().is_some_and(|status| !is_over(status));
-    let Some(previous) = service.previous.as_ref().filter(|_| is_updating) else { return BTreeMap::new() };
+    if !is_updating {
+        return BTreeMap::new();
+    }
+    let Some(previous) = &service.previous else { return BTreeMap::new() };
     let ports = |spec: &ServiceSpec| {
         spec.routes().iter().map(|route| (route.address(), route.port)).collect::<BTreeMap<_, _>>()
     };

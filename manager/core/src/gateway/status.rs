@@ -21,27 +21,29 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
     let mut certificates = BTreeMap::new();
     let mut secrets = Secrets::new(state);
     let mut all = Vec::new();
-    for (route, service) in state.routes().filter(|_| state.has_routes()) {
-        let running = state.services().reference(service.id).map_or(0, |reference| state.count(reference).running);
-        let status = || certificate(state, &route.host, &mut secrets);
-        all.push(RouteStatus {
-            route: route.address(),
-            service: service.spec.annotations.name.clone(),
-            ingress: String::new(),
-            removed_service: String::new(),
-            guards: route.guards().map(str::to_owned).collect(),
-            port: route.port,
-            tasks: running.into(),
-            certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
-            problem: secrets
-                .check_users(route)
-                .err()
-                .map(|error| error.to_string())
-                .or_else(|| lacks_authenticator(state, route))
-                .unwrap_or_default(),
-            traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
-            way_in: super::way_in::describe(state, &route.host),
-        });
+    if state.has_routes() {
+        for (route, service) in state.routes() {
+            let running = state.services().reference(service.id).map_or(0, |reference| state.count(reference).running);
+            let status = || certificate(state, &route.host, &mut secrets);
+            all.push(RouteStatus {
+                route: route.address(),
+                service: service.spec.annotations.name.clone(),
+                ingress: String::new(),
+                removed_service: String::new(),
+                guards: route.guards().map(str::to_owned).collect(),
+                port: route.port,
+                tasks: running.into(),
+                certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
+                problem: secrets
+                    .check_users(route)
+                    .err()
+                    .map(|error| error.to_string())
+                    .or_else(|| lacks_authenticator(state, route))
+                    .unwrap_or_default(),
+                traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
+                way_in: super::way_in::describe(state, &route.host),
+            });
+        }
     }
     let served: BTreeSet<_> = all.iter().map(|status| status.route.clone()).collect();
     for document in state.ingress_routes() {

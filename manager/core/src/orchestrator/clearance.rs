@@ -147,7 +147,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
         Some(run) if !has_others => plan.groups.extend(start_step(input, run, env)),
         Some(_) => {}
         None => {
-            let awaited = awaited_steps(state, service).filter(|_| service.previous.is_some());
+            let awaited = if service.previous.is_some() { awaited_steps(state, service) } else { None };
             let text = awaited
                 .map(|other| format!("update waits for the pre-deploy steps of {}", other.spec.annotations.name));
             let is_new = |text: &String| service.update_status.as_ref().is_none_or(|status| status.message != *text);
@@ -161,7 +161,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
 /// Returns the service with its spec cleared, and without the update status that reported the wait. The update begins
 /// when the orchestrator finds outdated tasks.
 fn cleared(service: &Service) -> Service {
-    let update_status = service.update_status.clone().filter(|_| service.clearance.is_none());
+    let update_status = if service.clearance.is_none() { service.update_status.clone() } else { None };
     Service { clearance: Some(Clearance::CLEARED), update_status, ..service.clone() }
 }
 
@@ -219,8 +219,10 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
             return plan.groups.push(Group::of(Change::update(&next)));
         }
         Some(row) if row.is_live() => {
-            let node = row.node.and_then(|node| state.nodes().lookup(node));
-            let Some(node) = node.filter(|_| must_move(state, row) == Some(MustMove::Lost)) else { return };
+            let Some(node) = row.node.and_then(|node| state.nodes().lookup(node)) else { return };
+            if must_move(state, row) != Some(MustMove::Lost) {
+                return;
+            }
             let until = node.meta.updated_at.after(LOST_FOR);
             if until > now {
                 return plan.recheck(until);
@@ -264,8 +266,8 @@ fn fail(service: &Service, because: &str, now: Timestamp) -> Group {
     let action = service.spec.update.as_ref().map(|update| update.failure_action);
     let began = service.update_status.as_ref().map_or(now, |status| status.started_at);
     let rolled_back = update::roll_back(service, format!("update rolled back {because}"), now);
-    match rolled_back.filter(|_| action == Some(FailureAction::Rollback)) {
-        Some(changed) => Group::of(Change::update(&changed)),
-        None => update::set_status(service, UpdateState::Paused, &format!("update paused {because}"), began, None),
+    match rolled_back {
+        Some(changed) if action == Some(FailureAction::Rollback) => Group::of(Change::update(&changed)),
+        _ => update::set_status(service, UpdateState::Paused, &format!("update paused {because}"), began, None),
     }
 }

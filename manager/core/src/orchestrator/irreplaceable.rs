@@ -60,7 +60,10 @@ impl<'a> Holds<'a> {
         if let Some((handle, row)) = slot.tasks().find(|(_, row)| row.is_live() && is_leaving(row)) {
             // If the slot has no next task, the usual rules create one, so that the slot keeps its number.
             let has_next = slot.newest_live().is_some_and(|(_, next)| next.node.is_none());
-            return desire(handle, row, TaskState::Shutdown).filter(|_| has_next).map_or(Hold::None, Hold::End);
+            if !has_next {
+                return Hold::None;
+            }
+            return desire(handle, row, TaskState::Shutdown).map_or(Hold::None, Hold::End);
         }
         let running = slot.tasks().filter(|(_, row)| row.is_running()).max_by_key(|(_, row)| row.created_index);
         // A task that is still starting may be converting its data. It must not be interrupted because its node is
@@ -83,8 +86,10 @@ impl<'a> Holds<'a> {
         let end = match (why, standby) {
             (Some(why), _) if !self.can_replace(slot, row, why, number, now) => return Hold::Keep(handle),
             (Some(_), Some((standby, next))) if self.may_overlap(slot, row, departs) => {
-                let start = desire(standby, next, TaskState::Running).filter(|_| !self.input.waits);
-                return start.map_or(Hold::Keep(handle), Hold::End);
+                if self.input.waits {
+                    return Hold::Keep(handle);
+                }
+                return desire(standby, next, TaskState::Running).map_or(Hold::Keep(handle), Hold::End);
             }
             (Some(why), Some(_)) if is_same_spec || why == MustMove::Lost => desire(handle, row, TaskState::Shutdown),
             (None, Some((standby, next))) if is_same_spec => remove(standby, next),

@@ -73,9 +73,9 @@ fn earlier_runs(input: &Input<'_>, env: &mut Env<'_>, plan: &mut Plan) {
             Verdict::Replace { at, restarts } => {
                 let start = Start::not_before(at, env.now);
                 let Some((_, row)) = slot.tasks().next() else { continue };
-                let creation = match row.node.filter(|_| row.slot == 0) {
-                    Some(node) => Creation::on_node(node, start, restarts),
-                    None => Creation::in_slot(row.slot, start, restarts),
+                let creation = match row.node {
+                    Some(node) if row.slot == 0 => Creation::on_node(node, start, restarts),
+                    _ => Creation::in_slot(row.slot, start, restarts),
                 };
                 plan.groups.push(slot.replace(input.create(creation, env)));
             }

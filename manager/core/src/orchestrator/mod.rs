@@ -165,8 +165,8 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     if !plan.groups.is_empty() {
         return plan;
     }
-    let previous = service.previous.as_ref().filter(|_| is_held && service.clearance.is_some());
-    let previous = previous.filter(|_| !service.spec.mode.is_job());
+    let keeps_previous = is_held && service.clearance.is_some() && !service.spec.mode.is_job();
+    let previous = if keeps_previous { service.previous.as_ref() } else { None };
     match previous.and_then(|previous| state.spec(reference, previous.spec_version)) {
         // A one-off that a rollback has restored must not run now.
         Some(previous) if previous.tasks == 0 && !is_always_restarted(&previous.task) => return plan,
@@ -184,7 +184,9 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         ServiceMode::Global => global::plan(&input, env),
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job::plan(&input, env),
     };
-    of_tasks.recheck_at.into_iter().for_each(|at| plan.recheck(at));
+    if let Some(at) = of_tasks.recheck_at {
+        plan.recheck(at);
+    }
     Plan { groups: of_tasks.groups, ..plan }
 }
 
@@ -296,7 +298,10 @@ impl<'a> Input<'a> {
     }
 
     fn stable_version(&self) -> Option<u64> {
-        let stable = self.service.canary.filter(|_| !self.is_previous)?.stable;
+        if self.is_previous {
+            return None;
+        }
+        let stable = self.service.canary?.stable;
         self.state.spec(self.reference, stable).map(|_| stable)
     }
 

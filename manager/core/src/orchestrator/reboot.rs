@@ -158,7 +158,8 @@ fn repeat_steps(input: &Input<'_>, reboot: &Reboot) -> Option<Change> {
 /// The reboot that the service takes part in.
 fn latest<'a>(state: &'a State, service: &Service, now: Timestamp) -> Option<&'a Reboot> {
     let all = rebooting(state, service, now).map(|(_, reboot)| reboot);
-    all.max_by_key(|reboot| reboot.index).filter(|_| takes_part(service))
+    let latest = all.max_by_key(|reboot| reboot.index)?;
+    takes_part(service).then_some(latest)
 }
 
 fn rebooting<'a>(

@@ -108,7 +108,7 @@ impl<'a> Slot<'a> {
 
     /// Like [`Self::judge`], but the `kept` tasks stay on their nodes.
     pub(super) fn judge_keeping(&self, state: &State, now: Timestamp, kept: &Kept) -> Verdict {
-        let must_move = |state, row: &TaskRow| must_move(state, row).filter(|_| !kept.contains_key(&row.id));
+        let must_move = |state, row: &TaskRow| if kept.contains_key(&row.id) { None } else { must_move(state, row) };
         let mut live: Vec<(u32, &TaskRow)> = self.tasks().filter(|(_, row)| row.is_live()).collect();
         live.sort_by_key(|(handle, row)| (row.created_index, *handle));
         // During an update, the node of the next task may be lost or drained while the present task still runs.

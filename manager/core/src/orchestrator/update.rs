@@ -130,7 +130,10 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     // The delay begins when the last group was done.
     let last_done =
         slots.iter().filter(|s| !s.is_outdated(service)).filter_map(OccupiedSlot::newest).map(|r| r.updated_ms).max();
-    if let Some(at) = last_done.filter(|_| config.delay > Duration::ZERO).map(|ms| Timestamp(ms).after(config.delay)) {
+    if config.delay > Duration::ZERO
+        && let Some(ms) = last_done
+    {
+        let at = Timestamp(ms).after(config.delay);
         // The next state change of the tasks being updated triggers another plan.
         if updating > 0 {
             return;
@@ -294,9 +297,9 @@ pub(super) fn replace(
         (None, UpdateOrder::StartFirst) => (Start::Now, Vec::new()),
         (None, UpdateOrder::StopFirst) => (Start::AfterOthers, Vec::new()),
     };
-    let creation = match slot.newest().and_then(|row| row.node).filter(|_| slot.number == 0) {
-        Some(node) => Creation::on_node(node, start, restarts),
-        None => Creation::in_slot(slot.number, start, restarts),
+    let creation = match slot.newest().and_then(|row| row.node) {
+        Some(node) if slot.number == 0 => Creation::on_node(node, start, restarts),
+        _ => Creation::in_slot(slot.number, start, restarts),
     };
     let creation = input.create(creation, env);
     plan.groups.push(stops(&serves).into_iter().chain([creation]).collect::<Vec<_>>().into());
@@ -313,12 +316,17 @@ fn complete(
     plan: &mut Plan,
 ) {
     // The planner that judges the service's answers may have extended the monitoring period.
-    let decided = service.decision.iter().filter(|_| service.spec.is_judged_by_answers() && !is_rollback);
+    let decided = match &service.decision {
+        Some(decision) if service.spec.is_judged_by_answers() && !is_rollback => Some(decision.at.0),
+        _ => None,
+    };
     let started = slots.iter().filter_map(OccupiedSlot::newest).map(|row| row.updated_ms);
-    let newest = started.chain(decided.map(|decision| decision.at.0)).filter(|ms| *ms >= began.0).max();
+    let newest = started.chain(decided).filter(|ms| *ms >= began.0).max();
     // If failures have no consequence, there is no monitoring period (swarmkit's updater).
-    let monitored = newest.filter(|_| config.failure_action != FailureAction::Continue);
-    let until = monitored.map_or(now, |ms| Timestamp(ms).after(config.monitor));
+    let until = match newest {
+        Some(ms) if config.failure_action != FailureAction::Continue => Timestamp(ms).after(config.monitor),
+        _ => now,
+    };
     if until > now {
         plan.recheck(until);
         return;

@@ -109,7 +109,10 @@ impl<'a> Neighbours<'a> {
             for (handle, row) in state.rows_of_service(service).filter(|(_, row)| row.occupies_node()) {
                 let why = must_move(state, row);
                 // Ignore a stopping task on a lost node, because its exit would never be reported.
-                let Some(node) = row.node.filter(|_| row.is_live() || why != Some(MustMove::Lost)) else { continue };
+                if !row.is_live() && why == Some(MustMove::Lost) {
+                    continue;
+                }
+                let Some(node) = row.node else { continue };
                 let placed = Placed {
                     task: Some(handle),
                     slot_key: Some(row.slot_key()),

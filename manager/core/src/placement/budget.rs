@@ -36,9 +36,11 @@ pub fn is_draining(state: &State, reference: ServiceRef) -> bool {
 
 /// The tasks in the namespace of the service that a budget keeps on their drained nodes.
 pub fn kept(state: &State, reference: ServiceRef) -> Kept {
-    let service = state.services().lookup(reference).filter(|_| is_draining(state, reference));
-    let namespace =
-        service.and_then(|service| pods::namespace(state, service.spec.annotations.labels.get(STACK_LABEL)?));
+    let Some(service) = state.services().lookup(reference) else { return Kept::new() };
+    if !is_draining(state, reference) {
+        return Kept::new();
+    }
+    let namespace = service.spec.annotations.labels.get(STACK_LABEL).and_then(|stack| pods::namespace(state, stack));
     let Some(namespace) = namespace.filter(|namespace| !namespace.budgets.is_empty()) else { return Kept::new() };
     let pods = pods_of(state, &namespace);
     let mut accounts: Vec<Account<'_>> = namespace.budgets.iter().map(|one| Account::of(state, one, &pods)).collect();

@@ -92,7 +92,10 @@ impl<'a> Distance<'a> {
         let own_volumes = volumes(own, pod.slot);
         for reference in self.workloads.keys().copied() {
             let terms = self.terms(pod.service, reference);
-            let Some(other) = state.services().lookup(reference).filter(|_| !terms.is_empty()) else { continue };
+            if terms.is_empty() {
+                continue;
+            }
+            let Some(other) = state.services().lookup(reference) else { continue };
             for (peer, id) in self.places(reference, other).into_iter().filter(|(peer, _)| *peer != pod) {
                 let Some(node) = state.nodes().get(id) else { continue };
                 let labels = placement::labels(node);
@@ -148,7 +151,8 @@ impl<'a> Distance<'a> {
         };
         for (_, row) in state.rows_of_service(reference).filter(|(_, row)| !row.is_step()) {
             let home = if u64::from(row.slot) <= members { home(state, service, row.slot) } else { None };
-            let own = row.node.filter(|_| row.is_live() && row.occupies_node()).and_then(|at| state.nodes().lookup(at));
+            let is_placed = row.is_live() && row.occupies_node();
+            let own = if is_placed { row.node.and_then(|at| state.nodes().lookup(at)) } else { None };
             let node = home.map(|(_, node)| node).or(own.map(|node| node.id));
             places.extend(node.map(|node| (Pod { service: reference, slot: row.slot }, node)));
         }

@@ -64,7 +64,10 @@ impl<'a> Holders<'a> {
 /// Explains why a task waits for `holder`. Returns `None` if the holder is merely being stopped, because that wait ends
 /// by itself.
 pub(crate) fn explain(state: &State, holder: &TaskRow) -> Option<Reason> {
-    let node = &state.nodes().lookup(holder.node?).filter(|_| is_lost(state, holder))?.description.hostname;
+    let node = &state.nodes().lookup(holder.node?)?.description.hostname;
+    if !is_lost(state, holder) {
+        return None;
+    }
     Some(Reason::other(format!(
         "this member may still run on node {node}, which is down: `skep doctor` says what to do"
     )))

@@ -189,9 +189,12 @@ impl Locator {
 
 /// Returns the node on which the apply has found room for all users of a new volume.
 fn home(query: Query<'_>, volume: &TaskVolume) -> Option<NodeRef> {
+    if !volume.is_pinned {
+        return None;
+    }
     // Further replicas that each have their own volume are not part of the group, and are spread over the nodes.
     let is_of_group = |storage: &&ServiceStorage| query.slot == 1 || storage.volumes.contains(&volume.name);
-    let home = mounts::storage(query.service).filter(|_| volume.is_pinned).filter(is_of_group)?.home?;
+    let home = mounts::storage(query.service).filter(is_of_group)?.home?;
     query.state.nodes().reference(home)
 }
 

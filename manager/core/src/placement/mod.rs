@@ -80,8 +80,11 @@ pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), st
     if spec.task.placement.max_replicas == 0 && fits(&columns, neighbours.as_ref()) {
         return false;
     }
-    columns.without(node.handle(), earlier.0, state.spec_of(earlier.1).filter(|_| starts_after));
-    neighbours.iter_mut().for_each(|all| all.remove(earlier.0));
+    let released = if starts_after { state.spec_of(earlier.1) } else { None };
+    columns.without(node.handle(), earlier.0, released);
+    if let Some(all) = &mut neighbours {
+        all.remove(earlier.0);
+    }
     fits(&columns, neighbours.as_ref())
 }
 

@@ -42,7 +42,9 @@ impl<'a> Targets<'a> {
     pub fn reserve(&mut self, node: NodeId, tasks: &[ServiceRef]) {
         let Some(node) = self.state.nodes().reference(node) else { return };
         for (service, version, spec) in specs(self.state, tasks) {
-            self.neighbours.iter_mut().for_each(|all| all.add(Candidate::of_spec(service, version), node.handle()));
+            if let Some(all) = &mut self.neighbours {
+                all.add(Candidate::of_spec(service, version), node.handle());
+            }
             self.columns.take(node.handle(), spec);
             self.expected.push((service, node.handle()));
         }

@@ -28,7 +28,8 @@ fn read(state: &State, document: &Document) -> Namespace {
 pub fn labels(workload: &Workload, service: &Service, spec: &SharedSpec, slot: u32) -> Labels {
     // The document has the labels of the newest template. For an earlier spec, use the labels of its container, which
     // has the labels of its own template among its annotations.
-    let earlier = spec.task.containers.first().filter(|_| spec.service.spec_version != service.spec_version);
+    let is_earlier = spec.service.spec_version != service.spec_version;
+    let earlier = if is_earlier { spec.task.containers.first() } else { None };
     let mut labels = earlier.map_or(&workload.labels, |container| &container.labels).clone();
     if let Some(ordinal) = slot.checked_sub(1)
         && workload.has_members

@@ -19,7 +19,9 @@ impl<K: Ord> Wakes<K> {
     pub fn wake(&self, key: K) {
         let (keys, waker) = &mut *self.0.lock();
         keys.insert(key);
-        waker.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker.take() {
+            waker.wake();
+        }
     }
 
     /// # Cancel safety

@@ -43,7 +43,7 @@ impl Window {
     pub(super) fn room(&mut self, state: &State, now: Timestamp) -> Room {
         let mut accepted = 0;
         self.open.retain(|(task, at)| {
-            let reached = state.row(*task).filter(|_| now.since(*at) < EXPIRY).map(|row| row.state);
+            let reached = if now.since(*at) < EXPIRY { state.row(*task).map(|row| row.state) } else { None };
             accepted += usize::from(reached > Some(TaskState::Assigned));
             reached == Some(TaskState::Assigned)
         });

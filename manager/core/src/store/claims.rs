@@ -19,7 +19,9 @@ pub struct Claims {
 
 impl Claims {
     pub fn add(&mut self, network: &Network) {
-        network.vni.into_iter().for_each(|vni| self.vnis.insert(vni.into(), vni.into()));
+        if let Some(vni) = network.vni {
+            self.vnis.insert(vni.into(), vni.into());
+        }
         network.subnets.iter().for_each(|subnet| self.add_subnet(subnet.subnet));
     }
 
@@ -28,7 +30,9 @@ impl Claims {
     }
 
     pub(super) fn remove(&mut self, network: &Network) {
-        network.vni.into_iter().for_each(|vni| self.vnis.remove(vni.into(), vni.into()));
+        if let Some(vni) = network.vni {
+            self.vnis.remove(vni.into(), vni.into());
+        }
         for subnet in network.subnets.iter().map(|subnet| subnet.subnet) {
             self.of_family(subnet).remove(number(subnet.network()), number(subnet.broadcast()));
         }

@@ -99,13 +99,18 @@ pub(super) struct Parts<'a> {
 
 /// The addresses of a live task on its first network.
 fn first_addresses(parts: Parts<'_>) -> Option<(NetworkRef, Ipv4Addr, Option<Ipv6Addr>)> {
-    let held = parts.row.attachment.filter(|_| !parts.row.is_dead());
-    held.map(|first| (first.network, first.address, parts.address6))
+    if parts.row.is_dead() {
+        return None;
+    }
+    parts.row.attachment.map(|first| (first.network, first.address, parts.address6))
 }
 
 /// The other addresses of a live task.
 fn further_addresses(row: &TaskRow, extra: Option<&TaskExtra>) -> Vec<(NetworkRef, IpAddr)> {
-    let held = extra.into_iter().filter(|_| !row.is_dead()).flat_map(|extra| &extra.attachments);
+    if row.is_dead() {
+        return Vec::new();
+    }
+    let held = extra.into_iter().flat_map(|extra| &extra.attachments);
     held.flat_map(|a| a.addresses.iter().map(|net| (a.network, net.addr()))).collect()
 }
 
@@ -189,7 +194,7 @@ impl Derived {
         move_key(&mut self.unallocated, old.and_then(unallocated), new.and_then(unallocated));
         let unplaced = |row: &TaskRow| {
             let waits = row.state == TaskState::Pending && row.is_live();
-            row.service.filter(|_| waits).map(|s| (s.handle(), row.spec_version, handle))
+            if waits { row.service.map(|s| (s.handle(), row.spec_version, handle)) } else { None }
         };
         move_key(&mut self.unplaced, old.and_then(unplaced), new.and_then(unplaced));
         let by_age = |row: &TaskRow| unplaced(row).map(|(s, version, _)| (row.created_index, s, version, handle));
@@ -199,12 +204,16 @@ impl Derived {
         let removable = |row: &TaskRow| is_removable(row).then_some(handle);
         move_key(&mut self.removable, old.and_then(removable), new.and_then(removable));
 
-        let place = |row: &TaskRow| row.node.filter(|_| row.occupies_node()).map(Reference::handle);
+        let place = |row: &TaskRow| if row.occupies_node() { row.node.map(Reference::handle) } else { None };
         let old_place = old.and_then(place);
         let new_place = new.and_then(place);
         if old_place != new_place {
-            old_place.into_iter().for_each(|node| self.leave(node, handle, spec));
-            new_place.into_iter().for_each(|node| self.take(node, handle, spec));
+            if let Some(node) = old_place {
+                self.leave(node, handle, spec);
+            }
+            if let Some(node) = new_place {
+                self.take(node, handle, spec);
+            }
         }
         let count = |row: &TaskRow| {
             row.service.map(|s| {

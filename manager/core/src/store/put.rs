@@ -76,8 +76,9 @@ fn outgoing<T: Object>(table: &Table<T>, id: u128, if_version: u64) -> Result<()
 /// Numbers of the ports that a service has or requests in the routing mesh.
 pub(super) fn mesh_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, Option<std::net::IpAddr>)> + '_ {
     let asked = service.spec.endpoint.iter().flat_map(|e| &e.ports);
-    let all = service.endpoint.ports.iter().chain(asked).filter(|_| !service.pending_delete);
-    all.filter(|p| p.mode == PublishMode::Ingress).filter_map(|p| Some((p.protocol, p.published?, p.address)))
+    let all = service.endpoint.ports.iter().chain(asked);
+    let holds = move |p: &&PortConfig| !service.pending_delete && p.mode == PublishMode::Ingress;
+    all.filter(holds).filter_map(|p| Some((p.protocol, p.published?, p.address)))
 }
 
 /// Whether a service publishes ports in the routing mesh, allocated or not.
@@ -279,9 +280,12 @@ impl State {
     /// Checks that secrets and configs still exist. The check skips a service that is being removed, and a service that
     /// is rolled back to its previous spec, whose tasks then report a missing file.
     fn check_files(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
+        if service.pending_delete {
+            return Ok(());
+        }
         let specs = old.into_iter().flat_map(|old| [Some(&old.spec), old.previous.as_ref().map(|p| &p.spec)]);
         let known: Vec<&ContainerSpec> = specs.flatten().flat_map(|spec| &spec.task.containers).collect();
-        for container in service.spec.task.containers.iter().filter(|_| !service.pending_delete) {
+        for container in &service.spec.task.containers {
             let new = container.secrets.iter().map(|reference| reference.id);
             for id in new.filter(|id| !known.iter().any(|c| c.secrets.iter().any(|known| known.id == *id))) {
                 self.secrets.get(id).ok_or(Refusal::NotFound { kind: Kind::Secret, id: id.0 })?;
@@ -338,7 +342,10 @@ impl State {
                 }
             }
         }
-        for port in host_ports(&service.spec).filter(|_| !service.pending_delete) {
+        if service.pending_delete {
+            return Ok(());
+        }
+        for port in host_ports(&service.spec) {
             let holders = |number| self.ingress_port_holders(port.protocol, number, port.address);
             if let Some(by) = port.published.into_iter().flat_map(holders).find(|by| by.id != service.id) {
                 return Err(in_use(port.published.unwrap_or_default(), by, true));
@@ -384,7 +391,9 @@ impl State {
     fn put_network(&mut self, context: &mut Context<'_>, mut network: Network) -> Result<(), Refusal> {
         let old = self.networks.get(network.id).cloned();
         let mut of_others = self.derived.claims.clone();
-        old.iter().for_each(|old| of_others.remove(old));
+        if let Some(old) = &old {
+            of_others.remove(old);
+        }
         // The other networks are read only to name the one that conflicts.
         let others = of_others.conflict(&network).then(|| self.networks.values());
         for other in others.into_iter().flatten().filter(|other| other.id != network.id) {

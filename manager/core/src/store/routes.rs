@@ -99,7 +99,10 @@ impl State {
 
     /// Refuses new settings of the gateway if a service publishes one of their ports.
     pub(super) fn check_gateway(&self, settings: &GatewaySettings) -> Result<(), Refusal> {
-        check_ports(settings, self.services.values().filter(|_| self.has_routes()).map(|service| &**service))
+        if !self.has_routes() {
+            return Ok(());
+        }
+        check_ports(settings, self.services.values().map(|service| &**service))
     }
 
     /// Refuses to remove the secret that the gateway uses for DNS-01.

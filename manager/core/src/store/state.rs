@@ -446,7 +446,10 @@ impl State {
             desired: row.desired,
             status: self.status(handle, row),
             attachments: self.attachments(handle, row),
-            ports: service.filter(|_| !row.is_step()).map(|s| s.endpoint.ports.clone()).unwrap_or_default(),
+            ports: match service {
+                Some(service) if !row.is_step() => service.endpoint.ports.clone(),
+                _ => Vec::new(),
+            },
             restart: self.pod_restart(handle, row),
         }
     }

@@ -150,9 +150,13 @@ impl State {
         let extra = self.extra(handle);
         let pod = self.pod_status(handle);
         // The message of a pod is generated again from the pod's status.
-        let message = extra.map(|extra| extra.message.as_str()).filter(|_| pod.is_none() || row.state.is_terminal());
+        let has_own_message = pod.is_none() || row.state.is_terminal();
+        let message = if has_own_message { extra.map(|extra| extra.message.as_str()) } else { None };
         let reason = self.reason(handle).or_else(|| {
-            let service = row.service.filter(|_| row.state < TaskState::Assigned && row.is_live())?;
+            let service = row.service?;
+            if row.state >= TaskState::Assigned || !row.is_live() {
+                return None;
+            }
             let explanation = self.explanation(service, row.spec_version)?;
             convert::decode_reason(&explanation.code.0, &explanation.text)
         });

@@ -87,7 +87,9 @@ pub fn choose(
         chosen.has_own_labels = before.has_own_labels;
     }
     // The backups of an empty volume must not expire those of the lost data.
-    chosen.backups.iter_mut().filter(|_| *empty).for_each(|history| history.lineage.clear());
+    if *empty && let Some(history) = &mut chosen.backups {
+        history.lineage.clear();
+    }
     // A new epoch opens a copy that was sealed for a move of which the managers know nothing.
     chosen.epoch = Epochs::of(state).next();
     chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
@@ -131,7 +133,10 @@ fn given_up<'a>(
 /// Refuses while a task uses the volume, because data that is still changing cannot have been copied completely.
 fn check_unused(state: &State, record: &ClusterVolume) -> Result<(), ChoiceError> {
     let is_ready = state.nodes().get(record.owner).is_some_and(|node| node.state == NodeState::Ready);
-    let node = state.nodes().reference(record.owner).filter(|_| is_ready);
+    if !is_ready {
+        return Ok(());
+    }
+    let node = state.nodes().reference(record.owner);
     let mut tasks = node.into_iter().flat_map(|node| state.rows_on_node(node)).map(|(_, row)| row);
     let user = tasks.find(|row| {
         row.slot > 0 && row.occupies_node() && mounts::of_task(state, row).iter().any(|v| v.name == record.name())

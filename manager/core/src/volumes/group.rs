@@ -166,7 +166,10 @@ impl<'a> VolumeGroup<'a> {
         for User { service, slot } in self.users() {
             let Some(service) = self.state.services().reference(service.id) else { continue };
             let is_live = self.state.rows_in_slot(service, slot).any(|(_, row)| row.is_live());
-            slots.entry(service).or_default().extend(is_live.then_some(slot));
+            let live_slots = slots.entry(service).or_default();
+            if is_live {
+                live_slots.insert(slot);
+            }
         }
         slots.into_iter().flat_map(|(service, slots)| std::iter::repeat_n(service, slots.len().max(1))).collect()
     }

@@ -20,7 +20,8 @@ pub(super) fn world() -> World {
 }
 
 pub(crate) fn mount(source: &str, volume: Option<VolumeOptions>) -> impl FnOnce(&mut ServiceSpec) + use<> {
-    let (source, target) = (source.to_owned(), format!("/{source}"));
+    let target = format!("/{source}");
+    let source = source.to_owned();
     let mount = Mount {
         kind: MountKind::Volume,
         source,

@@ -281,7 +281,9 @@ impl World {
         let bytes = Entry { at_ms: self.now.0, proposer: NodeId(0), groups }.encode();
         let entry = Entry::decode(&bytes).unwrap();
         let outcomes = Arc::make_mut(&mut self.state).apply(index, &entry, &mut touched);
-        self.follower.iter_mut().for_each(|follower| follower(index, &bytes));
+        if let Some(follower) = &mut self.follower {
+            follower(index, &bytes);
+        }
         self.log.push((index, bytes));
         self.touched.push(touched);
         outcomes

@@ -137,7 +137,10 @@ pub(super) fn merge_checks_of_down_nodes(diagnosis: &mut Diagnosis) {
     let down: Vec<String> =
         diagnosis.nodes.iter().filter(|node| is_unreachable(node)).map(|n| n.name.clone()).collect();
     let others = diagnosis.nodes.len() - down.len();
-    for name in down.into_iter().filter(|_| others > 1) {
+    if others <= 1 {
+        return;
+    }
+    for name in down {
         let is_lost = |check: &Check| check.peer == name && check.outcome != Outcome::Ok && check.name == "tunnel";
         let losing = diagnosis.nodes.iter().filter(|node| node.checks.iter().any(is_lost)).count();
         if losing < others {

@@ -157,7 +157,10 @@ impl Source<'_> {
 
     fn overdue_at(&self, last_at: Option<Timestamp>) -> Option<Timestamp> {
         let BackupHistory { scheduled_since, .. } = self.history;
-        let times = Times::parse(self.schedule).ok().filter(|_| scheduled_since.0 > 0)?;
+        if scheduled_since.0 == 0 {
+            return None;
+        }
+        let times = Times::parse(self.schedule).ok()?;
         let from = last_at.unwrap_or_default().max(*scheduled_since);
         Some(from.after(longest_interval(&times)? + GRACE))
     }

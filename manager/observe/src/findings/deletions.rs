@@ -17,7 +17,10 @@ const PATIENCE: Duration = Duration::from_mins(10);
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let mut waiting = BTreeMap::<&str, Vec<_>>::new();
     for (document, deletion) in &overview.documents.terminating {
-        for finalizer in deletion.finalizers.iter().filter(|_| overview.now.since(deletion.since) >= PATIENCE) {
+        if overview.now.since(deletion.since) < PATIENCE {
+            continue;
+        }
+        for finalizer in &deletion.finalizers {
             waiting.entry(finalizer).or_default().push((deletion.since, document));
         }
     }

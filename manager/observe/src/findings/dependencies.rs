@@ -22,7 +22,8 @@ pub fn waits_for(overview: &Overview, service: &ServiceOverview) -> Option<Strin
 
 pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let first = unmet(overview, service).into_iter().next()?;
-    let update = service.service.update_status.as_ref().filter(|_| service.is_updating() || service.is_paused());
+    let is_in_update = service.is_updating() || service.is_paused();
+    let update = if is_in_update { service.service.update_status.as_ref() } else { None };
     let prepared = own_tasks(service).filter(|task| is_prepared(task)).map(|task| task.meta.created_at);
     let since = update.map(|update| update.started_at).or(prepared.min()).unwrap_or(service.service.meta.updated_at);
     // Another update does not end the wait of a service that has never started.

@@ -14,7 +14,7 @@ pub fn summary(task: &Task) -> String {
     match &task.status.reason {
         Some(Reason::ImageUnavailable { image, .. }) => {
             // A status that was stored without its code does not say which image it is.
-            let first = task.spec.containers.first().filter(|_| image.is_empty());
+            let first = if image.is_empty() { task.spec.containers.first() } else { None };
             format!("the image {} cannot be pulled", without_digest(first.map_or(image, |first| &first.image)))
         }
         Some(Reason::BindSourceMissing { path }) => format!("the bind source {path} does not exist"),

@@ -25,7 +25,10 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
 }
 
 fn paused(overview: &Overview) -> Option<Finding> {
-    let since = overview.restored_at.filter(|_| !overview.backup_targets.is_empty())?;
+    if overview.backup_targets.is_empty() {
+        return None;
+    }
+    let since = overview.restored_at?;
     Some(Finding {
         outcome: Outcome::Failed,
         topic: "state-restored".into(),
@@ -45,7 +48,7 @@ fn target(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     let named = record.protection().target;
     let all = &overview.backup_targets;
     let last = history.usual_target().and_then(|target| all.get_key_value(target));
-    let only = all.iter().next().filter(|_| all.len() == 1);
+    let only = if all.len() == 1 { all.iter().next() } else { None };
     let set = format!("skep volume set {} {BACKUP_TARGET_LABEL}=TARGET", quote(name));
     let (code, problem) = match if named.is_empty() { last.or(only) } else { all.get_key_value(&named) } {
         Some((target, node)) if *node == Some(record.owner) => (

@@ -208,7 +208,7 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
         };
         (Code::ServiceCrashing, problem, node.map(|node| format!("The last task ran on {node}.")).unwrap_or_default())
     };
-    let output = outputs.get(&service.service.id).filter(|_| last.status.state == TaskState::Failed);
+    let output = if last.status.state == TaskState::Failed { outputs.get(&service.service.id) } else { None };
     let output = output.cloned().unwrap_or_default();
     Some(Finding {
         outcome: Outcome::Failed,

@@ -47,8 +47,11 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
             users.is_wanted |= is_per_node(service, mount);
             let running = one.tasks.iter();
             for task in running.filter(|task| task.status.state == TaskState::Running) {
-                let node = task.node.and_then(|node| overview.node_of(node)).filter(|node| node.is_ready());
-                let Some(node) = node.filter(|_| task.desired <= TaskState::Running) else { continue };
+                if task.desired > TaskState::Running {
+                    continue;
+                }
+                let node = task.node.and_then(|node| overview.node_of(node));
+                let Some(node) = node.filter(|node| node.is_ready()) else { continue };
                 // Shared storage that was created beforehand is not reported.
                 if !matches!(source, Source::Volume(name) if node.node.description.lacks_volume(name)) {
                     users.nodes.entry(node.name()).or_default().insert(one.name());

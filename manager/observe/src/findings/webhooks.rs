@@ -107,7 +107,8 @@ fn lack_of(overview: &Overview, namespace: &str, name: &str) -> Option<(&'static
     // One that cannot be read has a finding of its own.
     let spec = Arc::new(stored.map_or(Ok(Namespace::default()), |stored| stored.read()).ok()?);
     let Some(service) = spec.services.iter().find(|service| service.name == name) else {
-        let Some(of_docker) = overview.service(&format!("{namespace}_{name}")).filter(|_| stored.is_none()) else {
+        let of_docker = if stored.is_none() { overview.service(&format!("{namespace}_{name}")) } else { None };
+        let Some(of_docker) = of_docker else {
             return Some(("does not exist", Timestamp(0)));
         };
         return outage::is_absent(overview, of_docker).then(|| (NOT_READY, outage::beginning(overview, of_docker).0));
@@ -128,7 +129,10 @@ fn lack_of(overview: &Overview, namespace: &str, name: &str) -> Option<(&'static
 
 /// `None` unless the task serves, or may do so.
 fn endpoint(overview: &Overview, task: &Task) -> Option<EndpointView> {
-    let node = task.node.filter(|_| outage::serves(overview, task) || outage::may_serve(overview, task))?;
+    let node = task.node?;
+    if !outage::serves(overview, task) && !outage::may_serve(overview, task) {
+        return None;
+    }
     Some(EndpointView {
         task: task.id,
         service: task.service,

@@ -52,7 +52,10 @@ fn resource_of(kind: &str) -> String {
 /// The condition `Ready` of a pod is false. Without any serving pod, the outage is the finding.
 pub fn not_ready(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let spec = &service.service.spec;
-    let pod = PodDetails::of_task(&spec.task).filter(|_| !spec.mode.is_job())?;
+    if spec.mode.is_job() {
+        return None;
+    }
+    let pod = PodDetails::of_task(&spec.task)?;
     let is_late = |task: &&Task| {
         is_live(task)
             && task.desired == TaskState::Running
@@ -79,7 +82,10 @@ pub fn not_ready(overview: &Overview, service: &ServiceOverview) -> Option<Findi
 pub fn failed_job(service: &ServiceOverview) -> Option<Finding> {
     let own = &service.service;
     let ServiceMode::ReplicatedJob { total_completions, .. } = own.spec.mode else { return None };
-    let deadline = own.meta.created_at.after(Order::of(&own.spec).deadline.filter(|_| own.runs.is_none())?);
+    if own.runs.is_some() {
+        return None;
+    }
+    let deadline = own.meta.created_at.after(Order::of(&own.spec).deadline?);
     let succeeded = service.tasks.iter().filter(|task| task.status.state == TaskState::Complete).count();
     let has_ended = service.tasks.iter().all(|task| task.status.state.is_terminal());
     let ended_at = service.tasks.iter().map(|task| task.status.at).max()?;

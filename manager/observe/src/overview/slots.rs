@@ -27,7 +27,7 @@ pub struct Slot {
 
 /// Tasks with the same value follow each other: the slot, and for global services the node.
 pub fn place_of(task: &Task) -> (u32, Option<NodeId>) {
-    (task.slot, task.node.filter(|_| task.slot == 0))
+    (task.slot, if task.slot == 0 { task.node } else { None })
 }
 
 /// Whether the task runs, or is to run.

@@ -83,7 +83,10 @@ impl Found {
         reachable: Option<&BTreeSet<NodeId>>,
     ) -> OfferedImage {
         let peer = |node: &NodeId| {
-            let address = *self.addresses.get(node).filter(|_| reachable.is_none_or(|nodes| nodes.contains(node)))?;
+            if reachable.is_some_and(|nodes| !nodes.contains(node)) {
+                return None;
+            }
+            let address = *self.addresses.get(node)?;
             Some(ImagePeer { node: node.to_string(), address })
         };
         let mut rng = rand::rng();

@@ -203,8 +203,12 @@ impl Directory {
         if let Some(old) = &old {
             self.draining.remove(&(owner, old.view.task));
         }
-        let drains = task.filter(|task| derive::is_draining(view, task));
-        self.draining.extend(drains.filter(|_| new.is_some()).map(|task| (owner, task.id)));
+        if new.is_some()
+            && let Some(task) = &task
+            && derive::is_draining(view, task)
+        {
+            self.draining.insert((owner, task.id));
+        }
         if old.as_ref().map(|old| (&old.peer, &old.view)) == new.as_ref().map(|(peer, view)| (peer, view)) {
             return;
         }

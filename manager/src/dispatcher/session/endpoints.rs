@@ -67,7 +67,8 @@ impl SentEndpoints {
             changed.extend(self.endpoints.keys());
         }
         for owner in changed {
-            let new = directory.endpoints(owner).filter(|_| owner.is_none_or(|id| wanted.services.contains(&id)));
+            let is_wanted = owner.is_none_or(|id| wanted.services.contains(&id));
+            let new = if is_wanted { directory.endpoints(owner) } else { None };
             let old = match new {
                 Some(new) => self.endpoints.insert(owner, Arc::clone(new)),
                 None => self.endpoints.remove(&owner),
@@ -83,7 +84,9 @@ impl SentEndpoints {
             pairs(old.as_deref(), new.map(|new| &**new), &toggled, |old, new| {
                 has_changed |= comparison.endpoint((old, &self.networks), (new, wanted.networks));
             });
-            comparison.out.positions.extend(owner.filter(|_| has_changed).map(position));
+            if has_changed && let Some(service) = owner {
+                comparison.out.positions.push(position(service));
+            }
         }
         self.resumed.clear();
         self.networks.clone_from(wanted.networks);

@@ -78,7 +78,8 @@ impl SentGateway {
                 out.push(GatewayChange::StopMeasuring(id));
             }
         }
-        match service.filter(|_| self.settings.is_some()).and_then(|service| view.routed(&service)) {
+        let routed = if self.settings.is_some() { service.and_then(|service| view.routed(&service)) } else { None };
+        match routed {
             Some(routed) => {
                 let mut hasher = DefaultHasher::new();
                 wire::RoutedService::from(&routed).encode_to_vec().hash(&mut hasher);

@@ -159,12 +159,14 @@ impl AgentSession {
             None => Some(Refusal::Unknown),
             Some(_) => (view.index() < hello.last_index).then_some(Refusal::Ahead),
         };
-        let Some(why) = why.filter(|_| self.serving.leads()) else {
-            let to = self.leadership.borrow().leader_address();
-            let _ = send(&self.serving, outbound, ManagerMessage::Redirect { to }).await;
-            return Ended::Behind;
-        };
-        self.dismiss(why, outbound).await
+        if let Some(why) = why
+            && self.serving.leads()
+        {
+            return self.dismiss(why, outbound).await;
+        }
+        let to = self.leadership.borrow().leader_address();
+        let _ = send(&self.serving, outbound, ManagerMessage::Redirect { to }).await;
+        Ended::Behind
     }
 
     async fn dismiss(&self, why: Refusal, outbound: &mut dyn Outbound) -> Ended {
@@ -387,7 +389,7 @@ impl AgentSession {
     fn time_for_requests(&self, task: TaskId) -> Duration {
         let view = self.serving.store.view();
         let is_busy = self.serving.router.lock().is_busy(task);
-        let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
+        let service = if is_busy { view.task(task).and_then(|task| view.service(task.service?)) } else { None };
         let routes = service.iter().flat_map(|service| service.routes());
         routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.serving.timing.drain)
     }

@@ -35,7 +35,8 @@ impl Cluster {
             for number in 1..=nodes {
                 let id = u128::from(number);
                 let group = u128::from(number.div_ceil(GROUP));
-                view.nodes.insert(NodeId(id), Arc::new(Node { manager: manager.filter(|_| id == 1), ..node(id) }));
+                view.nodes
+                    .insert(NodeId(id), Arc::new(Node { manager: if id == 1 { manager } else { None }, ..node(id) }));
                 view.networks.insert(network(group).id, Arc::new(network(group)));
                 view.tasks.insert(number, TaskFacts { state: TaskState::Running, ..task(number, group, id, &[group]) });
             }

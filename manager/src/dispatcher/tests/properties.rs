@@ -128,7 +128,7 @@ fn apply(store: &FakeStore, step: &Step) {
             store.remove_service(ServiceId(id));
         }
         Step::PutNetwork { id, allocated } => {
-            let vni = network(id).vni.filter(|_| allocated);
+            let vni = if allocated { network(id).vni } else { None };
             store.put_network(Network { vni, ..network(id) });
         }
         Step::PutNode { id, known, is_down, ipv4_only } => {

@@ -216,10 +216,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (done, rx) = oneshot::channel();
         let began = Instant::now();
-        self.pace.iter().for_each(|pace| pace.lock().vote_begun());
+        if let Some(pace) = &self.pace {
+            pace.lock().vote_begun();
+        }
         self.send(Op::Vote { vote: *vote, done }).await?;
         rx.await.unwrap_or_else(|_| Err(self.stopped()))?;
-        self.pace.iter().for_each(|pace| pace.lock().vote_stored(vote.committed, began.elapsed(), Instant::now()));
+        if let Some(pace) = &self.pace {
+            pace.lock().vote_stored(vote.committed, began.elapsed(), Instant::now());
+        }
         self.state().vote = Some(*vote);
         Ok(())
     }

@@ -93,7 +93,9 @@ fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result
 fn set_metadata(file: &File, entry: &Entry) -> io::Result<()> {
     let time =
         u64::try_from(entry.mtime.0).ok().and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
-    time.into_iter().try_for_each(|time| file.set_modified(time))?;
+    if let Some(time) = time {
+        file.set_modified(time)?;
+    }
     file.set_permissions(Permissions::from_mode(entry.mode & 0o777))
 }
 

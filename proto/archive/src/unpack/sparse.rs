@@ -86,7 +86,10 @@ impl Lines {
                 self.current.ok_or(MALFORMED)?;
                 continue;
             }
-            let number = self.current.take().filter(|_| *byte == b'\n').ok_or(MALFORMED)?;
+            let number = self.current.take().ok_or(MALFORMED)?;
+            if *byte != b'\n' {
+                return Err(MALFORMED);
+            }
             self.numbers.push(number);
             let pairs = usize::try_from(self.numbers[0]).unwrap_or(usize::MAX);
             if pairs > MAX_PIECES {

@@ -88,9 +88,9 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, RouteFault> {
     };
     let (host, written) = url.split_at(url.find('/').unwrap_or(url.len()));
     let is_path = written.len() <= MAX_PATH && written.bytes().all(|b| b.is_ascii_graphic() && !b"?#*\\;".contains(&b));
-    let whole = path::normalised(if written.is_empty() { "/" } else { written }).filter(|_| is_path);
+    let whole = if is_path { path::normalised(if written.is_empty() { "/" } else { written }) } else { None };
     let whole = whole.ok_or_else(|| RouteFault::Path { path: written.to_owned() })?;
-    let host = read_host(host).filter(|_| !url.is_empty());
+    let host = if url.is_empty() { None } else { read_host(host) };
     let host = host.ok_or_else(|| RouteFault::Host { text: text.to_owned() })?;
     let tls = if is_plain { Tls::None } else { automatic(&host) };
     let mut route = Route { tls, ..Route::new(RouteAddress { host, path: whole.into_owned(), is_exact: false }) };

@@ -176,7 +176,10 @@ impl fmt::Display for VolumeProblem {
         match self {
             Self::NodesUnsuitable { nodes, rejections, move_failure } => {
                 write!(f, "is on {nodes}: {rejections}")?;
-                move_failure.iter().try_for_each(|why| write!(f, ", and it was not moved: {why}"))
+                if let Some(why) = move_failure {
+                    write!(f, ", and it was not moved: {why}")?;
+                }
+                Ok(())
             }
             Self::NodeRemoved { node } => write!(f, "is on node {node}, which was removed from the cluster"),
             Self::Lost { node } => write!(f, "was on node {node}, which no longer has it"),

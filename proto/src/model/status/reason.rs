@@ -183,7 +183,10 @@ impl fmt::Display for Reason {
             }
             Self::VolumeMoving { volume, from, to } => {
                 write!(f, "the volume {volume} is moving from node {from}")?;
-                to.iter().try_for_each(|node| write!(f, " to node {node}"))
+                if let Some(node) = to {
+                    write!(f, " to node {node}")?;
+                }
+                Ok(())
             }
             Self::VolumeMoveInterrupted { volume, node } => {
                 write!(f, "the volume {volume} is on node {node}, which went down during its move")

@@ -173,7 +173,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
         let message = clip(&message);
         let error = clip(&error);
         let is_live = !state.is_terminal();
-        let pod = received(pod).or_else(|| legacy::pod_status(message).filter(|_| is_live));
+        let pod = received(pod).or_else(|| if is_live { legacy::pod_status(message) } else { None });
         Ok(Self {
             state,
             at: Timestamp(at),

@@ -91,7 +91,8 @@ fn large_set() -> ManagerMessage {
     use skep_proto::model::session::Position;
     let changes = (0..200_000).map(|id| AssignmentChange::RemoveTask(TaskId(id))).collect();
     let positions = |count| (0..count).map(|id| Position { service: ServiceId(id), digest: 7 }).collect();
-    let (positions, kept) = (positions(70_000), positions(300));
+    let kept = positions(300);
+    let positions = positions(70_000);
     ManagerMessage::Assignments(Assignments { index: 7, complete: true, changes, prune_specs: false, positions, kept })
 }
 

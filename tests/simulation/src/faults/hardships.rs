@@ -99,7 +99,9 @@ impl Ordeal {
         };
         let hardships: Vec<_> = wanted.iter().filter_map(|hardship| Some((*hardship, victim(*hardship)?))).collect();
         let is_slow = wanted.contains(&Hardship::SlowDisks);
-        let flush = Duration::from_millis(*[300, 2000].choose(rng).filter(|_| is_slow).unwrap_or(&0));
+        // The value is drawn in either case, so that the later draws of a seed do not depend on it.
+        let millis = *[300, 2000].choose(rng).unwrap_or(&0);
+        let flush = Duration::from_millis(if is_slow { millis } else { 0 });
         (!hardships.is_empty()).then_some(Self { hardships, leader, flush, death: None })
     }
 
@@ -155,7 +157,11 @@ impl Faults {
                     machine.close_port(Some(CLUSTER_PORT));
                     strike.affect(machine, Sequel::Port);
                 }
-                Hardship::Hiccups => present_leader.iter().for_each(|leader| strike.set_pace(leader, Pace::Paused)),
+                Hardship::Hiccups => {
+                    if let Some(leader) = &present_leader {
+                        strike.set_pace(leader, Pace::Paused);
+                    }
+                }
                 Hardship::ClockAhead => strike.change_clock(machine, 120_000, 100),
                 Hardship::DeadLeader | Hardship::DeadWorker => strike.power_off(machine)?,
                 Hardship::DeadDaemon => strike.kill(machine),

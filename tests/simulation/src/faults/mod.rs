@@ -102,16 +102,26 @@ impl Faults {
         let all = world.machines.clone();
         let any = all.choose(rng).expect("there are machines");
         let is_old = |machine: &&Arc<Machine>| machine.version.load(Ordering::Relaxed) < CLUSTER_VERSION;
-        let next = all.iter().find(is_old).filter(|_| fault == Fault::Upgrade);
+        let next = if fault == Fault::Upgrade { all.iter().find(is_old) } else { None };
         // A quarter of the faults hit a node with a lease, for about as long as a failover needs. Half of the others hit
         // the leader.
         let is_leased = |machine: &&Arc<Machine>| !machine.containers.disk.leased().is_empty();
-        let leased = all.iter().find(is_leased).filter(|_| rng.random_ratio(1, 4));
-        let one = Arc::clone(next.or(leased).or(world.leader().filter(|_| rng.random())).unwrap_or(any));
+        let leased = match all.iter().find(is_leased) {
+            Some(machine) if rng.random_ratio(1, 4) => Some(machine),
+            _ => None,
+        };
+        let leader = match world.leader() {
+            Some(machine) if rng.random() => Some(machine),
+            _ => None,
+        };
+        let one = Arc::clone(next.or(leased).or(leader).unwrap_or(any));
         let others: Vec<_> = all.iter().filter(|other| other.name != one.name).collect();
         let other = *others.choose(rng).expect("there are several machines");
         // A reboot always hits a node with a lease, if there is one.
-        let one = all.iter().find(is_leased).filter(|_| fault == Fault::Reboot).cloned().unwrap_or(one);
+        let one = match all.iter().find(is_leased) {
+            Some(machine) if fault == Fault::Reboot => Arc::clone(machine),
+            _ => one,
+        };
         let duration =
             if leased.is_some() { LEASE_WAIT.mul_f64(rng.random_range(0.7..1.6)) } else { draw_duration(rng) };
         let duration = if fault == Fault::NoLeader { duration.max(LEADERLESS) } else { duration };
@@ -129,7 +139,9 @@ impl Faults {
                 strike.world.trouble(&one, strike.until);
                 one.terminate(Departure::Restart);
                 // `swarm init` during the shutdown must be refused.
-                one.node().into_iter().for_each(|_| nodes::init(&one, false));
+                if one.node().is_some() {
+                    nodes::init(&one, false);
+                }
             }
             Fault::Reboot => one.terminate(Departure::Shutdown),
             Fault::Pause => strike.set_pace(&one, Pace::Paused),

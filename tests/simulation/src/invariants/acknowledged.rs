@@ -29,7 +29,10 @@ impl Writes {
 
     /// Sometimes chooses a config to remove.
     pub fn begin_removal(&mut self, rng: &mut impl Rng) -> Option<String> {
-        let name = self.present.iter().choose(rng).filter(|_| rng.random_range(0..30) < self.present.len())?.clone();
+        let name = self.present.iter().choose(rng)?.clone();
+        if rng.random_range(0..30) >= self.present.len() {
+            return None;
+        }
         self.present.take(&name)
     }
 

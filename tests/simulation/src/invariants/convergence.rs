@@ -80,8 +80,11 @@ fn is_converted(state: &Observed) -> anyhow::Result<()> {
             .any(|one| one.read::<Release>().is_ok_and(|own| own.state.is_open()))
     };
     for Annotations { name, labels } in state.configs().values().map(|config| &config.spec.annotations) {
-        let stack = labels.get(STACK_LABEL).filter(|_| labels.contains_key(REVISION_LABEL));
-        ensure!(stack.is_none_or(|own| is_open(own)), "{name} is a config");
+        if labels.contains_key(REVISION_LABEL)
+            && let Some(stack) = labels.get(STACK_LABEL)
+        {
+            ensure!(is_open(stack), "{name} is a config");
+        }
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ impl Invariant for MemberDistance {
                 self.available_since[&node.id] < created_at && own.all(|own| own.node != Some(node.id) || has_left(own))
             };
             let has_failed_before = members(after).any(|own| own.status.state == TaskState::Failed);
-            let free = available(after).find(was_free).filter(|_| !has_failed_before).map(|node| node.id);
+            let free = if has_failed_before { None } else { available(after).find(was_free).map(|node| node.id) };
             ensure!(free.is_none(), "task {} is beside {}, although {free:?} is free", task.id, beside.id);
         }
         Ok(())

@@ -20,7 +20,7 @@ impl Invariant for OneTaskPerSlot {
         self.0.update(world, before, after);
         let is_live = |task: &&Task| task.desired <= TaskState::Running && !task.status.state.is_terminal();
         let live: Vec<&Task> = after.tasks().filter(is_live).collect();
-        let place = |task: &Task| (task.service, task.slot, task.node.filter(|_| task.slot == 0));
+        let place = |task: &Task| (task.service, task.slot, if task.slot == 0 { task.node } else { None });
         for new in live.iter().filter(|task| before.task(task.id).is_none()) {
             let others = live.iter().filter(|other| other.id != new.id && place(other) == place(new));
             for other in others.filter(|other| other.spec_version == new.spec_version) {

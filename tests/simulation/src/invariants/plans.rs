@@ -25,7 +25,10 @@ impl Invariant for Plans {
 
     /// Once a second: an error stays in the plans.
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
-        for machine in world.machines.iter().filter(|_| sys::elapsed().subsec_nanos() == 0) {
+        if sys::elapsed().subsec_nanos() != 0 {
+            return Ok(());
+        }
+        for machine in &world.machines {
             let name = &machine.name;
             let plans = machine.routes.plans();
             let view = Arc::clone(&plans.view);

@@ -39,7 +39,10 @@ impl Invariant for Reboots {
         for old in before.volumes().values() {
             let has_lost = old.recovery.as_ref().is_some_and(|recovery| recovery.lost.is_some())
                 && after.volumes().get(old.id).is_some_and(|new| new.owner != old.owner);
-            let Some(stack) = old.gathered_with().filter(|_| has_lost) else { continue };
+            if !has_lost {
+                continue;
+            }
+            let Some(stack) = old.gathered_with() else { continue };
             let is_own = |task: &Task| {
                 task.service
                     .and_then(|id| before.services().get(id))

@@ -62,7 +62,10 @@ impl Invariant for Volumes {
 
     /// A thaw is no start, so this is looked at all the time. Managers that have forgotten a failover may cause one.
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
-        for volume in self.homes.keys().filter(|_| !self.failed_over.is_empty() && !world.ledger.lock().is_rewound) {
+        if self.failed_over.is_empty() || world.ledger.lock().is_rewound {
+            return Ok(());
+        }
+        for volume in self.homes.keys() {
             let writes = |machine: &&Arc<Machine>| {
                 let is_writer = |task| self.failed_over.contains(&(volume.clone(), task));
                 !machine.containers.disk.is_frozen(volume)

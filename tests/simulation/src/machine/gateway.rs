@@ -55,7 +55,10 @@ impl Gateway for Proxy {
         sleep_until(at).await;
         self.busy.retain(|_, until| *until > at);
         let is_due = self.report_at.take_if(|due| *due <= at).is_some() && has_clients;
-        Some(self.orders.services.values().filter(|_| is_due).filter_map(|service| invent(service)).collect())
+        if !is_due {
+            return Some(Vec::new());
+        }
+        Some(self.orders.services.values().filter_map(|service| invent(service)).collect())
     }
 }
 

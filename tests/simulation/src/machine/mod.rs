@@ -174,7 +174,9 @@ impl Machine {
 
     /// For the present process.
     pub fn set_pace(&self, pace: Pace) {
-        self.process.lock().iter_mut().for_each(|process| process.pace = pace);
+        if let Some(process) = &mut *self.process.lock() {
+            process.pace = pace;
+        }
     }
 
     /// `SIGTERM`. When the daemon has ended, [`Self::has_stopped`] says so.
@@ -185,7 +187,9 @@ impl Machine {
             self.has_stopped.store(true, Ordering::Relaxed);
         }
         let machine = Arc::clone(self);
-        self.daemon.lock().iter().for_each(|daemon| daemon.stop.cancel());
+        if let Some(daemon) = &*self.daemon.lock() {
+            daemon.stop.cancel();
+        }
         self.serve(|swarm| async move {
             swarm.announce(departure).await;
             swarm.stop().await;

@@ -93,7 +93,9 @@ pub fn leave(world: &World, machine: &Machine, node: NodeId) {
     trace::note(&label);
     machine.serve(|swarm| async move {
         let outcome = swarm.leave(false).await;
-        ledger.lock().gone.extend(outcome.is_ok().then_some(node));
+        if outcome.is_ok() {
+            ledger.lock().gone.insert(node);
+        }
         report(&label, &outcome);
     });
 }

@@ -56,7 +56,7 @@ impl Project<'_> {
         if rng.random() {
             services["web"]["x-pre-deploy"] = json!({"image": migration, "command": "migrate"});
         } else {
-            services[MIGRATE] = json!({"image": migration, "depends_on": Vec::from_iter(database)});
+            services[MIGRATE] = json!({"image": migration, "depends_on": database.into_iter().collect::<Vec<_>>()});
             services["web"]["depends_on"][MIGRATE] = json!({"condition": "service_completed_successfully"});
         }
         if self.flaws.contains(&Flaw::FailingReport) || rng.random_ratio(1, 4) {

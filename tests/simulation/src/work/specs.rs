@@ -64,8 +64,12 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
         secrets: secret.map(reference).into_iter().collect(),
         ..ContainerSpec::default()
     };
-    let networks = NETWORKS.into_iter().filter(|_| rng.random());
-    let networks = networks.map(|name| NetworkAttachmentSpec { target: name.into(), ..Default::default() }).collect();
+    let mut networks = Vec::new();
+    for name in NETWORKS {
+        if rng.random() {
+            networks.push(NetworkAttachmentSpec { target: name.into(), ..Default::default() });
+        }
+    }
     let condition = if mode.is_job() { RestartCondition::OnFailure } else { RestartCondition::Any };
     let delay = Some(Duration::from_millis(rng.random_range(0..5000)));
     let restart = Some(RestartPolicy { condition, delay, ..RestartPolicy::default() });
@@ -128,7 +132,10 @@ fn gateway(rng: &mut StdRng) -> Labels {
     let families: [&[_]; 3] =
         [&route, if rng.random() { &autoscale } else { &[] }, if rng.random() { &canary } else { &[] }];
     let is_routed = rng.random_ratio(3, 4);
-    families.concat().into_iter().filter(|_| is_routed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    if !is_routed {
+        return Labels::new();
+    }
+    families.concat().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 fn volume(name: &str, rng: &mut StdRng) -> Mount {

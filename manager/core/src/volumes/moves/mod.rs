@@ -104,7 +104,9 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
             round.follow(&group, &attempts);
             followed.extend(group.records.iter().map(|record| record.id));
             // Another copy with one of these names waits for the next round, which sees the target of this move.
-            seen.extend(group.records.iter().map(|record| record.name()).filter(|_| round.plan.groups.len() > before));
+            if round.plan.groups.len() > before {
+                seen.extend(group.records.iter().map(|record| record.name()));
+            }
         }
     }
     round.plan
@@ -137,7 +139,8 @@ impl<'a> Round<'a> {
     fn advance(&mut self, attempt: &Attempt<'_>) {
         let step = match attempt.judge(self.now) {
             Ok(step) => step,
-            Err(deadline) => return deadline.into_iter().for_each(|at| self.plan.recheck(at)),
+            Err(Some(deadline)) => return self.plan.recheck(deadline),
+            Err(None) => return,
         };
         if step == Step::Copy {
             if attempt.nodes().iter().any(|node| self.busy.get(node).is_some_and(|moves| *moves >= PARALLEL)) {

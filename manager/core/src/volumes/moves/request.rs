@@ -131,7 +131,10 @@ pub fn find(state: &State, name: &str, on: Option<&Node>, rng: &mut dyn Rng) -> 
 fn with_all_users(state: &State, record: &ClusterVolume) -> ClusterVolume {
     let mut record = record.clone();
     for (_, row) in state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node)) {
-        let Some(spec) = state.spec_of(row).filter(|_| row.slot > 0) else { continue };
+        if row.slot == 0 {
+            continue;
+        }
+        let Some(spec) = state.spec_of(row) else { continue };
         let user = VolumeUser { service: spec.service.spec.annotations.name.clone(), slot: row.slot };
         let has_copy = |other: &ClusterVolume| other.users.contains(&user);
         let is_new = !has_copy(&record) && !state.volumes_named(record.name()).iter().any(|other| has_copy(other));

@@ -49,9 +49,11 @@ pub fn target_of(state: &State, record: &ClusterVolume) -> String {
 
 /// Remembers the target of a backup or a restore. A manual backup or restore does not change the target of a schedule.
 pub(super) fn remember_target(state: &State, record: &mut ClusterVolume, used: &str) {
-    let scheduled = targets::find(state, &target_of(state, record)).ok();
-    let scheduled = scheduled.filter(|_| !record.protection().schedule.is_empty());
-    scheduled.map_or(used, |target| &target.name).clone_into(&mut record.backups.get_or_insert_default().target);
+    let target = match targets::find(state, &target_of(state, record)) {
+        Ok(scheduled) if !record.protection().schedule.is_empty() => scheduled.name.as_str(),
+        _ => used,
+    };
+    target.clone_into(&mut record.backups.get_or_insert_default().target);
 }
 
 /// Begins or cancels a backup or a verification.
@@ -192,7 +194,7 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     if calendar.is_some() == (history.scheduled_since.0 == 0) {
         let scheduled_since = if calendar.is_some() { now } else { Timestamp(0) };
         // Without a schedule, no later run would clear the failure.
-        let failure = history.failure.filter(|_| calendar.is_some());
+        let failure = if calendar.is_some() { history.failure } else { None };
         let history = Some(BackupHistory { scheduled_since, decided_at: now, failure, ..history });
         return round.change(vec![record], |record| record.backups.clone_from(&history));
     }

@@ -97,8 +97,10 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
     let expires = !run.requested;
     let volume = |record: &&ClusterVolume| {
         let repository = targets::access(state, &run.target, &repository_of(record.name())).ok()?;
-        let lineage = record.backups.as_ref().filter(|_| expires).map(|history| history.lineage.clone());
-        let lineage = lineage.unwrap_or_default();
+        let lineage = match &record.backups {
+            Some(history) if expires => history.lineage.clone(),
+            _ => String::new(),
+        };
         let keep = if lineage.is_empty() { Retention::default() } else { record.protection().keep };
         let lineage = if run.stack.is_some() { PART_LINEAGE.to_owned() } else { lineage };
         let name = record.name().to_owned();

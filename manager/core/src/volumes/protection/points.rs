@@ -85,10 +85,12 @@ pub fn replace(state: &State, names: &[String]) -> Result<Option<Group>, Protect
     if let Some(name) = names.iter().find(|name| records.iter().all(|record| record.name() != *name)) {
         return Err(ProtectionError::NoRecoveryToCancel(name.clone()));
     }
-    Ok(Some(
-        VolumeGroup { state, records }
-            .change(|record| record.recovery.iter_mut().for_each(|recovery| recovery.is_last = true)),
-    ))
+    let mark_as_last = |record: &mut ClusterVolume| {
+        if let Some(recovery) = &mut record.recovery {
+            recovery.is_last = true;
+        }
+    };
+    Ok(Some(VolumeGroup { state, records }.change(mark_as_last)))
 }
 
 pub fn cancel(state: &State, stack: &str) -> Option<Group> {

@@ -142,7 +142,7 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
             .or_else(|| failover::has_better_standby(round, &records, recovery, to).then_some(Step::Withdraw)),
         (None, _) => failover::judge(round, &records, recovery),
     }?;
-    let lost = recovery.lost.filter(|_| matches!(step, Step::Commit(_)));
+    let lost = if matches!(step, Step::Commit(_)) { recovery.lost } else { None };
     let reboot = lost.and_then(|lost| failover::reboot(round, &records, lost));
     let epoch = round.epochs.next();
     round.change(records, |record| {

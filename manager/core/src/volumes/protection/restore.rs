@@ -113,7 +113,8 @@ fn destination(
         });
         home_of(state, others.map(|other| other.name).filter(|other| *other != volume))
     };
-    let to = match asked.or_else(|| state.nodes().get(record.owner).filter(|_| !may_run).map(|owner| &**owner)) {
+    let owner = if may_run { None } else { state.nodes().get(record.owner).map(|owner| &**owner) };
+    let to = match asked.or(owner) {
         Some(to) => to,
         None => {
             with_others().map_or_else(|| any_node(state, &mut Targets::new(state, state.now()), &group.tasks()), Ok)?

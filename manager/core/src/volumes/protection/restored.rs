@@ -17,7 +17,10 @@ pub fn check_may_write(state: &State) -> Result<(), ProtectionError> {
 /// Removes the mark, so that backups resume, once a node that the backup lists is back. These nodes connect only to the
 /// real cluster, and never to a drill.
 pub(super) fn end_if_real(state: &State) -> Option<Group> {
-    let mark = state.restore_mark().filter(|_| !state.awaits_nodes())?;
+    let mark = state.restore_mark()?;
+    if state.awaits_nodes() {
+        return None;
+    }
     let mut nodes = state.nodes().values();
     let is_real = nodes.any(|node| node.state == NodeState::Ready && node.meta.created_at < mark.meta.created_at);
     let has_targets = state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty());

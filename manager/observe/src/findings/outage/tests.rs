@@ -64,7 +64,8 @@ fn the_late_stop_of_a_task_on_a_lost_node_does_not_restart_the_minute() {
     world.node("w1").state = NodeState::Down;
     replace(&mut world, TaskState::Running).node = Some(world.nodes[0].id);
     pass(&mut world, 59);
-    (world.tasks[0].status.pod, world.tasks[0].meta.updated_at) = (Some(TaskPhase::Ready.into()), world.now);
+    world.tasks[0].status.pod = Some(TaskPhase::Ready.into());
+    world.tasks[0].meta.updated_at = world.now;
     assert_eq!(problems(&world), [""; 0]);
     pass(&mut world, 1);
     assert!(problems(&world)[0].starts_with("web is not running: its task on m1"));
@@ -119,7 +120,8 @@ fn the_update_of_a_service_that_was_up_has_a_minute() {
 fn specs_that_are_held_one_after_the_other_are_one_outage() {
     let mut world = web("w1", TaskState::Ready);
     pass(&mut world, 90);
-    (world.services[0].meta.updated_at, world.tasks[0].meta.created_at) = (world.now, world.now);
+    world.services[0].meta.updated_at = world.now;
+    world.tasks[0].meta.created_at = world.now;
     world.services[0].clearance = Some(Clearance::default());
     assert_eq!(problems(&world).len(), 1);
 }

@@ -81,7 +81,9 @@ fn a_copy_from_before_a_new_volume_takes_over_if_that_is_empty_or_with_consent()
         world.settle();
         assert_eq!(world.orders("n2").standbys[0].volumes, ["data", "log"]);
         world.update_node(world.named("n1"), |node| {
-            node.description.empty_volumes.extend(is_empty.then(|| "log".into()))
+            if is_empty {
+                node.description.empty_volumes.push("log".into());
+            }
         });
         world.set_state("n1", NodeState::Down);
         let present = world.record().standbys[0].epoch;
