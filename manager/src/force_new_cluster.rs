@@ -190,9 +190,9 @@ async fn write(
             return Err(ManagerError::NewCluster(refusal.to_string()));
         }
     }
-    let me = (config.raft_id, Peer { address: config.advertise.to_string(), node_id: config.node.to_string() });
+    let me = Peer { address: config.advertise.to_string(), node_id: config.node.to_string() };
     let cluster = config.cluster.0.to_be_bytes();
-    let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, me).await;
+    let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, config.raft_id, me).await;
     written.map_err(|source| ManagerError::Directory { dir: config.dir.clone(), source })
 }
 

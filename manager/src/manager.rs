@@ -278,8 +278,9 @@ impl Manager {
             way_in: deps.way_in,
         };
         parts.spawn(erase(leader.run(stop.clone())));
-        let dispatching = (Arc::clone(&dispatcher), stop.clone());
-        parts.spawn(erase(async move { dispatching.0.run(dispatching.1).await }));
+        let dispatching = Arc::clone(&dispatcher);
+        let stop_dispatching = stop.clone();
+        parts.spawn(erase(async move { dispatching.run(stop_dispatching).await }));
 
         let node = config.node;
         let parts = Mutex::new(parts);

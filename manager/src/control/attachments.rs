@@ -154,8 +154,8 @@ impl Control {
         let is_meant = |network_of: NetworkId, attached: &Attached| {
             attached.container == container && network.is_none_or(|network| network == network_of)
         };
-        let attachments = attachments_on(&state, node).filter(|(_, network, a)| is_meant(*network, a));
-        let tasks: Vec<TaskRef> = attachments.map(|(task, ..)| task).collect();
+        let attachments = attachments_on(&state, node).filter(|one| is_meant(one.network, one.attached));
+        let tasks: Vec<TaskRef> = attachments.map(|one| one.task).collect();
         for task in tasks {
             self.remove_attachment(task).await?;
         }
@@ -170,7 +170,7 @@ impl Control {
         let state = self.read().await?;
         let known: BTreeSet<(ContainerId, String)> =
             wanted.iter().map(|request| (request.container, request.network.clone())).collect();
-        for (task, network, attached) in attachments_on(&state, node) {
+        for NodeAttachment { task, network, attached } in attachments_on(&state, node) {
             if !known.contains(&(attached.container, network.to_string())) {
                 self.remove_attachment(task).await?;
             }
@@ -224,13 +224,20 @@ impl Control {
     }
 }
 
+struct NodeAttachment<'a> {
+    task: TaskRef,
+    network: NetworkId,
+    attached: &'a Arc<Attached>,
+}
+
 /// Attachments that containers of a node have or wait for.
-fn attachments_on(state: &State, node: NodeId) -> impl Iterator<Item = (TaskRef, NetworkId, &Arc<Attached>)> {
+fn attachments_on(state: &State, node: NodeId) -> impl Iterator<Item = NodeAttachment<'_>> {
     let rows = state.nodes().reference(node).into_iter().flat_map(|node| state.rows_on_node(node));
     let is_live = |(_, row): &(u32, &TaskRow)| row.service.is_none() && !row.is_dead();
     rows.filter(is_live).filter_map(|(handle, row)| {
         let attached = state.attached(handle)?;
-        Some((row.reference(handle), state.networks().lookup(attached.network)?.id, attached))
+        let network = state.networks().lookup(attached.network)?.id;
+        Some(NodeAttachment { task: row.reference(handle), network, attached })
     })
 }
 
@@ -247,5 +254,5 @@ fn may_attach(state: &State, network: &Network, node: NodeId) -> bool {
 
 fn find_attachment(state: &State, request: &AttachRequest, network: NetworkId) -> Option<TaskRef> {
     let is_same = |of: NetworkId, attached: &Attached| of == network && attached.container == request.container;
-    attachments_on(state, request.node).find(|(_, of, attached)| is_same(*of, attached)).map(|(task, ..)| task)
+    attachments_on(state, request.node).find(|one| is_same(one.network, one.attached)).map(|one| one.task)
 }

@@ -35,7 +35,8 @@ fn between(old: &State, new: &State, changes: &Changes) -> Vec<Event> {
     let touched: BTreeSet<(Kind, u128)> =
         changes.iter().flat_map(|touched| &touched.objects).map(|object| (object.kind, object.id)).collect();
     let authors = changes.iter().flat_map(|touched| &touched.authors);
-    let authors: BTreeMap<(Kind, u128), &String> = authors.map(|(kind, id, author)| ((*kind, *id), author)).collect();
+    let authors: BTreeMap<(Kind, u128), &String> =
+        authors.map(|author| ((author.kind, author.id), &author.name)).collect();
     let event = |(kind, id)| {
         let event = of_object(old, new, kind, id)?;
         let author = if event.is_requested { authors.get(&(kind, id)) } else { None };
@@ -128,8 +129,12 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
     })
 }
 
-/// A changed property: its name, its value before and after.
-type Difference = (&'static str, Option<String>, Option<String>);
+/// A property of an object, with its values before and after an update.
+struct Difference {
+    what: &'static str,
+    old: Option<String>,
+    new: Option<String>,
+}
 
 /// What happened to an object.
 enum Change<T> {
@@ -175,7 +180,7 @@ impl<T: Object> Change<T> {
             Self::Updated(old, new) => (new, update(old, new)),
         };
         let mut attributes = BTreeMap::from([("name".to_owned(), name(object))]);
-        for (what, old, new) in differences.into_iter().filter(|(_, old, new)| old != new) {
+        for Difference { what, old, new } in differences.into_iter().filter(|one| one.old != one.new) {
             attributes.extend(old.map(|value| (format!("{what}.old"), value)));
             attributes.extend(new.map(|value| (format!("{what}.new"), value)));
         }
@@ -199,15 +204,12 @@ fn service_update(old: &Service, new: &Service) -> Vec<Difference> {
     };
     let image = |s: &Service| s.spec.task.containers.first().map(|c| c.image.clone());
     let state = |s: &Service| s.update_status.as_ref().map(|u| u.state.word().to_owned());
+    let decision = if new.decision == old.decision { None } else { new.decision.as_ref().map(|d| d.text.clone()) };
     vec![
-        ("image", image(old), image(new)),
-        ("replicas", replicas(old), replicas(new)),
-        ("updatestate", state(old), state(new)),
-        (
-            "decision",
-            None,
-            if new.decision == old.decision { None } else { new.decision.as_ref().map(|d| d.text.clone()) },
-        ),
+        Difference { what: "image", old: image(old), new: image(new) },
+        Difference { what: "replicas", old: replicas(old), new: replicas(new) },
+        Difference { what: "updatestate", old: state(old), new: state(new) },
+        Difference { what: "decision", old: None, new: decision },
     ]
 }
 
@@ -227,12 +229,12 @@ fn node_update(old: &Node, new: &Node) -> Vec<Difference> {
         NodeState::Ready => "ready",
         NodeState::Disconnected => "disconnected",
     };
-    let words = [
-        ("availability", availability(old), availability(new)),
-        ("role", role(old), role(new)),
-        ("state", state(old), state(new)),
-    ];
-    words.into_iter().map(|(what, old, new)| (what, Some(old.to_owned()), Some(new.to_owned()))).collect()
+    let words = |what, old: &str, new: &str| Difference { what, old: Some(old.to_owned()), new: Some(new.to_owned()) };
+    vec![
+        words("availability", availability(old), availability(new)),
+        words("role", role(old), role(new)),
+        words("state", state(old), state(new)),
+    ]
 }
 
 #[cfg(test)]

@@ -158,7 +158,7 @@ impl Control {
         let has_stayed =
             targets::find(before, &target.name).is_ok_and(|known| targets::is_same_place(&known.place, &target.place));
         let mut missing = BTreeSet::new();
-        for (repository, id) in last_backups::in_target(before, &target.name) {
+        for last_backups::LastBackup { repository, id } in last_backups::in_target(before, &target.name) {
             let access = targets::access_to(before, target, &repository).map_err(to_control_error)?;
             let listed = self.parts.repositories.list(&access, &id).await;
             if !listed.map_or(has_stayed, |catalog| catalog.backups.iter().any(|backup| backup.id == id)) {

@@ -9,7 +9,7 @@ use skep_proto::model::{ContainerId, NetworkId, Node, Service};
 
 use super::tasks::task_name;
 use super::{Control, networks};
-use crate::store::{NodeRef, ServiceRef, State, TaskRow};
+use crate::store::{ContainerAttachment, NodeRef, ServiceRef, State, TaskRow};
 
 impl Control {
     pub(super) async fn network_usage(&self, reference: &str) -> Result<NetworkUsage, ControlError> {
@@ -33,7 +33,9 @@ fn usage(state: &State, network: NetworkId) -> NetworkUsage {
     }
     found.services.sort_by(|a, b| a.service.spec.annotations.name.cmp(&b.service.spec.annotations.name));
     let own = state.networks().reference(network);
-    for (handle, row, attached) in state.attachments_of_containers().filter(|(.., a)| Some(a.network) == own) {
+    for ContainerAttachment { handle, row, attached } in
+        state.attachments_of_containers().filter(|one| Some(one.attached.network) == own)
+    {
         let Some((addresses, host)) = location(state, handle, row, network, &mut nodes) else { continue };
         let name = attached.name.clone();
         let container = attached.container;

@@ -100,7 +100,7 @@ impl ChangeRouter {
         } else {
             Vec::new()
         };
-        let released = self.routing.subscribe(session, (&subscriptions.added, &subscriptions.removed), draining);
+        let released = self.routing.subscribe(session, &subscriptions.added, &subscriptions.removed, draining);
         self.wake(released);
         Step { directory, dirty, subscriptions, serial: self.routing.serial() }
     }

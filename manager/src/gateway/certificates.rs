@@ -180,9 +180,9 @@ impl Parts {
 
     async fn revoke(&self, settings: &GatewaySettings, record: &mut CertificateRecord) -> Result<(), AuthorityError> {
         let account = self.account(settings).await?;
-        record
-            .leaked
-            .retain(|chain| skep_core::gateway::pem::validity(chain).is_some_and(|(_, end)| (self.clock)() < end));
+        record.leaked.retain(|chain| {
+            skep_core::gateway::pem::validity(chain).is_some_and(|validity| (self.clock)() < validity.until)
+        });
         while let Some(chain) = record.leaked.last() {
             let outcome = self.authority.revoke(&account, chain).await;
             outcome.map_err(|why| AuthorityError::Refused(format!("the former certificate is not revoked: {why}")))?;
@@ -197,7 +197,7 @@ impl Parts {
         let asked = async { self.authority.window(&self.account(settings).await?, &record.pem.0).await }.await;
         let now = (self.clock)();
         // A window before the certificate's own beginning would have it renewed again and again.
-        let begins = skep_core::gateway::pem::validity(&record.pem.0).map_or(now, |(from, _)| from);
+        let begins = skep_core::gateway::pem::validity(&record.pem.0).map_or(now, |validity| validity.from);
         record.ask_at = match asked {
             Ok(None) => None,
             Ok(Some(window)) if window.start < window.end && begins < window.end => {

@@ -59,7 +59,8 @@ pub async fn write_first(
     sealer: Arc<Sealer>,
     state: Box<dyn SnapshotSource>,
     index: u64,
-    (id, peer): (RaftId, Peer),
+    id: RaftId,
+    peer: Peer,
 ) -> io::Result<()> {
     let seal = Seal { cluster, sealer };
     let snapshots = SnapshotStore::open(disk, seal, Workers::INLINE)?;
@@ -91,8 +92,8 @@ mod tests {
         replica.restore(&mut world.snapshot().as_slice()).unwrap();
         let disk: Arc<dyn Disk> = Arc::new(Memory::default());
         let sealer = Arc::new(DataKeys::open(&*disk, None).unwrap().sealer());
-        let me = (4, Peer { address: "10.0.0.1:2377".into(), node_id: "n".into() });
-        write_first(Arc::clone(&disk), CLUSTER, Arc::clone(&sealer), replica.snapshot(), 900, me).await.unwrap();
+        let me = Peer { address: "10.0.0.1:2377".into(), node_id: "n".into() };
+        write_first(Arc::clone(&disk), CLUSTER, Arc::clone(&sealer), replica.snapshot(), 900, 4, me).await.unwrap();
         let (mut read, store) = Replica::new();
         assert_eq!(read_last(&disk, CLUSTER, &sealer, &mut read).unwrap(), 900);
         assert_eq!(store.view().digest(), world.view().digest());

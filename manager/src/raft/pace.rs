@@ -47,8 +47,10 @@ pub(super) struct Pace {
     delays: VecDeque<(Instant, Duration)>,
     /// The term of the leader that called last, and when.
     last_call: Option<(u64, Instant)>,
-    /// When a leader last called or a vote was stored, and how long this member waits from then.
-    calm: (Instant, Duration),
+    /// When a leader last called or a vote was stored.
+    calm_since: Instant,
+    /// How long this member waits from then.
+    calm_for: Duration,
     /// Votes that were stored since a leader last called.
     ballots: u32,
     is_storing_vote: bool,
@@ -71,7 +73,7 @@ impl SharedPace {
 impl Pace {
     fn new(now: Instant) -> Self {
         let (ticks, delays) = Default::default();
-        Self { ticks, delays, last_call: None, calm: (now, LEASE), ballots: 0, is_storing_vote: false }
+        Self { ticks, delays, last_call: None, calm_since: now, calm_for: LEASE, ballots: 0, is_storing_vote: false }
     }
 
     pub fn heartbeat(&self) -> Duration {
@@ -102,7 +104,7 @@ impl Pace {
     /// that members do not campaign together: little to the silence of a leader, which users wait for, and much after a
     /// split vote.
     pub fn calm_until(&self, now: Instant, luck: f64) -> Instant {
-        let (since, time) = if self.is_storing_vote { (now, self.retry()) } else { self.calm };
+        let (since, time) = if self.is_storing_vote { (now, self.retry()) } else { (self.calm_since, self.calm_for) };
         since + time.mul_f64(1.0 + if self.ballots == 0 { 0.3 * luck } else { luck })
     }
 
@@ -117,11 +119,12 @@ impl Pace {
             return false;
         }
         let gap = self.last_call(term).map(|at| now - at);
-        let is_news = gap.is_none_or(|gap| gap >= self.calm.1.min(self.patience(now)));
+        let is_news = gap.is_none_or(|gap| gap >= self.calm_for.min(self.patience(now)));
         if let Some(gap) = gap {
             self.survived(gap, now);
         }
-        self.calm = (now, self.patience(now));
+        self.calm_for = self.patience(now);
+        self.calm_since = now;
         self.last_call = Some((term, now));
         self.ballots = 0;
         is_news
@@ -142,7 +145,8 @@ impl Pace {
     pub fn vote_stored(&mut self, has_won: bool, took: Duration, now: Instant) {
         self.is_storing_vote = false;
         self.record(took.min(LONGEST_DELAY), now);
-        self.calm = (now, if has_won { self.patience(now) } else { self.ballot(took) });
+        self.calm_for = if has_won { self.patience(now) } else { self.ballot(took) };
+        self.calm_since = now;
         self.ballots = if has_won { 0 } else { self.ballots.saturating_add(1) };
     }
 

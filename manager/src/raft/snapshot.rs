@@ -130,8 +130,8 @@ impl SnapshotStore {
     }
 
     fn keep_blocking(&self, meta: SnapshotMeta, mut file: SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        let last = meta.last_log_id.as_ref().map_or((0, 0), |id| (id.index, id.leader_id.term));
-        let name = format!("{:020}-{}{SUFFIX}", last.0, last.1);
+        let (last_index, term) = meta.last_log_id.as_ref().map_or((0, 0), |id| (id.index, id.leader_id.term));
+        let name = format!("{last_index:020}-{term}{SUFFIX}");
         let mut current = self.lock();
         let index = |meta: &SnapshotMeta| meta.last_log_id.map(|id| id.index);
         if let Some(newer) = current.as_ref().filter(|(known, _)| index(known) > index(&meta)) {

@@ -68,8 +68,10 @@ pub struct Limits {
     pub anonymous_per_address: usize,
     /// Longest life of a connection without a node certificate.
     pub anonymous_life: Duration,
-    /// Pause between HTTP/2 pings, and the time limit for the answer.
-    pub keepalive: (Duration, Duration),
+    /// Pause between HTTP/2 pings.
+    pub keepalive_interval: Duration,
+    /// Time limit for the answer to a ping.
+    pub keepalive_timeout: Duration,
     /// Time for open calls to end when the server stops.
     pub grace: Duration,
 }
@@ -82,7 +84,8 @@ impl Default for Limits {
             anonymous: 512,
             anonymous_per_address: 64,
             anonymous_life: Duration::from_secs(30),
-            keepalive: (Duration::from_secs(10), Duration::from_secs(10)),
+            keepalive_interval: Duration::from_secs(10),
+            keepalive_timeout: Duration::from_secs(10),
             grace: Duration::from_secs(2),
         }
     }
@@ -197,8 +200,8 @@ impl Shared {
         };
         let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
-            .keep_alive_interval(self.limits.keepalive.0)
-            .keep_alive_timeout(self.limits.keepalive.1)
+            .keep_alive_interval(self.limits.keepalive_interval)
+            .keep_alive_timeout(self.limits.keepalive_timeout)
             .max_header_list_size(16 << 10)
             .max_concurrent_streams(if is_anonymous { 4 } else { 1024 })
             .initial_stream_window_size(stream_window)

@@ -82,12 +82,18 @@ struct Stacks {
     surveys: Vec<Survey>,
 }
 
+/// When a stack has changed since it was last planned.
+struct ChangeTimes {
+    first: Timestamp,
+    last: Timestamp,
+}
+
 /// What was last seen of one planner's stacks. A new leader starts with nothing, and so plans them all.
 #[derive(Default)]
 struct Survey {
     fingerprints: BTreeMap<String, u64>,
-    /// Times of the first and last change of stacks that were not planned since.
-    changed: BTreeMap<String, (Timestamp, Timestamp)>,
+    /// The stacks that were not planned since they changed.
+    changed: BTreeMap<String, ChangeTimes>,
     not_before: Timestamp,
     /// The end of [`StackPlanner::warm_up`], once the first survey has run.
     warm_at: Option<Timestamp>,
@@ -124,7 +130,8 @@ impl Reconciler for Stacks {
                 let shell = Arc::clone(&self.shell);
                 let planner = Arc::clone(&shell.parts.planners[*planner]);
                 let quiet = planner.quiet_period();
-                let quiet_at = changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY)));
+                let quiet_at =
+                    changed.get(stack).map(|times| times.last.after(quiet).min(times.first.after(MAX_DELAY)));
                 let quiet_at = if quiet.is_zero() { None } else { quiet_at };
                 match quiet_at.max(*warm_at) {
                     Some(at) if at > now => vec![(key, at)],
@@ -159,7 +166,7 @@ impl Stacks {
         survey.warm_at.get_or_insert(now.after(warm_up));
         let mut due = Vec::new();
         for (stack, _) in fingerprints.iter().filter(|(stack, found)| survey.fingerprints.get(*stack) != Some(found)) {
-            survey.changed.entry(stack.clone()).or_insert((now, now)).1 = now;
+            survey.changed.entry(stack.clone()).or_insert(ChangeTimes { first: now, last: now }).last = now;
             due.push((Key::Stack(planner, stack.clone()), now));
         }
         survey.fingerprints = fingerprints;

@@ -24,11 +24,11 @@ fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, Contro
         Step::CreateService(spec) => {
             services::create(ServiceId::random(rng), with_file_ids(spec, state), Cause::Change, state)?
         }
-        Step::UpdateService(id, at, spec) => return update(Cause::Change, (id, at), spec, state),
+        Step::UpdateService(id, at, spec) => return update(Cause::Change, id, at, spec, state),
         Step::RestoreService { present, spec, has_completed } => {
             let cause = Cause::Rollback { has_completed };
             match present {
-                Some(present) => return update(cause, present, spec, state),
+                Some((id, at)) => return update(cause, id, at, spec, state),
                 None => services::create(ServiceId::random(rng), with_file_ids(spec, state), cause, state)?,
             }
         }
@@ -58,12 +58,7 @@ fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, Contro
     }))
 }
 
-fn update(
-    cause: Cause,
-    (id, at): (ServiceId, Version),
-    spec: ServiceSpec,
-    state: &State,
-) -> Result<Group, ControlError> {
+fn update(cause: Cause, id: ServiceId, at: Version, spec: ServiceSpec, state: &State) -> Result<Group, ControlError> {
     let old = services::find(state, &id.to_string())?;
     if old.meta.version != at {
         return Err(ControlError::OutOfSequence);

@@ -141,7 +141,7 @@ impl ClusterView for State {
     }
 
     fn tasks_without_service(&self) -> Vec<TaskFacts> {
-        self.attachments_of_containers().map(|(handle, row, _)| facts(self, handle, row)).collect()
+        self.attachments_of_containers().map(|one| facts(self, one.handle, one.row)).collect()
     }
 
     fn service_as_of(&self, key: SpecKey) -> Option<Arc<Service>> {

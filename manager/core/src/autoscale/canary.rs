@@ -8,6 +8,7 @@ use skep_proto::model::traffic::Tally;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskState, Timestamp};
 
 use super::Input;
+use super::measurements::Tallies;
 use crate::orchestrator::in_place;
 use crate::orchestrator::{self, clearance};
 use crate::store::{State, TaskRow};
@@ -81,7 +82,7 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
                 || in_place::has_failed(input.state, *handle, row)
                 || in_place::has_no_process(input.state, *handle))
     };
-    let (old, new) = measured.tallies(canary.began);
+    let Tallies { old, new } = measured.tallies(canary.began);
     let counts = format!("{} of {} requests, before {} of {}", new.failures, new.requests, old.failures, old.requests);
     let ended = input.state.rows_of_service(input.reference).find(has_failed);
     let ended = ended.map(|(_, row)| format!("canary task {} has ended", row.id));

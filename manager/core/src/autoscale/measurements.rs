@@ -27,8 +27,21 @@ pub struct Measured {
     pub last_request: Option<Timestamp>,
     /// When a node with requests last lost its session. Its silence does not mean that it is idle.
     pub lost_at: Option<Timestamp>,
-    /// The start time of the canary that is counted, and the tallies of the old and the new version.
-    release: (Timestamp, Tally, Tally),
+    release: CanaryCounts,
+}
+
+/// The requests of the old and the new version of a service.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Tallies {
+    pub old: Tally,
+    pub new: Tally,
+}
+
+/// The requests since the start of the canary that is counted.
+#[derive(Debug, Default)]
+struct CanaryCounts {
+    began: Timestamp,
+    tallies: Tallies,
 }
 
 #[derive(Debug)]
@@ -41,11 +54,24 @@ struct Load {
 #[derive(Debug, Default)]
 struct RouteRecord {
     total: Counts,
-    /// Two periods, each half as long as [`LONG`], with their start times and counts.
-    earlier: (Timestamp, Counts),
-    current: (Timestamp, Counts),
-    /// By node: the time of the report, and the requests in flight and held.
-    open: BTreeMap<NodeId, (Timestamp, u32, u32)>,
+    /// Two periods, each half as long as [`LONG`].
+    earlier: Period,
+    current: Period,
+    open: BTreeMap<NodeId, OpenRequests>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Period {
+    began: Timestamp,
+    counts: Counts,
+}
+
+/// The requests that a node has reported as unfinished.
+#[derive(Debug)]
+struct OpenRequests {
+    reported_at: Timestamp,
+    in_flight: u32,
+    held: u32,
 }
 
 impl Measurements {
@@ -57,15 +83,15 @@ impl Measurements {
     pub fn add_route(&mut self, node: NodeId, usage: &RouteUsage, now: Timestamp) -> bool {
         let measured = self.0.entry(usage.service).or_default();
         let route = measured.routes.entry(usage.route.clone()).or_default();
-        if now.since(route.current.0) >= LONG / 2 {
+        if now.since(route.current.began) >= LONG / 2 {
             let began = Timestamp(now.0.saturating_sub(usage.span.min(FRESH).as_millis() as u64));
-            let ended = std::mem::replace(&mut route.current, (began, Counts::default()));
-            route.earlier = if now.since(ended.0) < LONG { ended } else { route.current.clone() };
-            route.open.retain(|_, (at, ..)| now.since(*at) < FRESH);
+            let ended = std::mem::replace(&mut route.current, Period { began, counts: Counts::default() });
+            route.earlier = if now.since(ended.began) < LONG { ended } else { route.current.clone() };
+            route.open.retain(|_, open| now.since(open.reported_at) < FRESH);
         }
         route.total.add(&usage.counts);
-        route.current.1.add(&usage.counts);
-        route.open.insert(node, (now, usage.in_flight, usage.held));
+        route.current.counts.add(&usage.counts);
+        route.open.insert(node, OpenRequests { reported_at: now, in_flight: usage.in_flight, held: usage.held });
 
         let loads = measured.loads.entry(node).or_default();
         loads.push_back(Load { at: now, span: usage.span, busy: usage.busy });
@@ -75,12 +101,12 @@ impl Measurements {
         if usage.in_flight > 0 || usage.streams > 0 || usage.stable.requests > 0 || usage.canary.requests > 0 {
             measured.last_request = Some(now);
         }
-        if usage.release > measured.release.0 {
-            measured.release = (usage.release, Tally::default(), Tally::default());
+        if usage.release > measured.release.began {
+            measured.release = CanaryCounts { began: usage.release, tallies: Tallies::default() };
         }
-        if usage.release == measured.release.0 {
-            measured.release.1.add(usage.stable);
-            measured.release.2.add(usage.canary);
+        if usage.release == measured.release.began {
+            measured.release.tallies.old.add(usage.stable);
+            measured.release.tallies.new.add(usage.canary);
         }
         usage.held > 0 || usage.canary.failures > 0
     }
@@ -119,15 +145,15 @@ impl Measurements {
 impl RouteRecord {
     fn traffic(&self, now: Timestamp) -> RouteTraffic {
         let mut traffic = RouteTraffic { total: self.total.clone(), ..RouteTraffic::default() };
-        for (began, counts) in
-            [&self.current, &self.earlier].into_iter().filter(|(began, _)| now.since(*began) < LONG + FRESH)
+        for Period { began, counts } in
+            [&self.current, &self.earlier].into_iter().filter(|period| now.since(period.began) < LONG + FRESH)
         {
             traffic.recent.add(counts);
             traffic.recent_millis = now.0.saturating_sub(began.0);
         }
-        for (_, in_flight, held) in self.open.values().filter(|(at, ..)| now.since(*at) < FRESH) {
-            traffic.in_flight += u64::from(*in_flight);
-            traffic.held += u64::from(*held);
+        for open in self.open.values().filter(|open| now.since(open.reported_at) < FRESH) {
+            traffic.in_flight += u64::from(open.in_flight);
+            traffic.held += u64::from(open.held);
         }
         traffic
     }
@@ -165,7 +191,7 @@ impl Measured {
     }
 
     /// The requests of the old and the new version since a canary began.
-    pub fn tallies(&self, began: Timestamp) -> (Tally, Tally) {
-        if self.release.0 == began { (self.release.1, self.release.2) } else { Default::default() }
+    pub fn tallies(&self, began: Timestamp) -> Tallies {
+        if self.release.began == began { self.release.tallies } else { Tallies::default() }
     }
 }

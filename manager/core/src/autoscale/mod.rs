@@ -118,7 +118,7 @@ impl Planner for Autoscaler {
         let history = self.histories.entry(id).or_insert_with(|| History::new(replicas, now));
         let wanted = Autoscale::of(&service.spec);
         if wanted.as_ref().is_some_and(|wanted| wanted.is_together) {
-            let group = together::plan(state, service, &measurements, (history.watched_since(now), now));
+            let group = together::plan(state, service, &measurements, history.watched_since(now), now);
             if group.is_some() || replicas == 0 {
                 return Plan { groups: group.into_iter().collect(), recheck_at: None };
             }

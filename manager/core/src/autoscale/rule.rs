@@ -28,7 +28,9 @@ pub struct History {
     /// The greatest number of tasks that was needed since each time, so the numbers descend.
     needs: VecDeque<(Timestamp, u64)>,
     /// The number of tasks before it last grew.
-    base: (Timestamp, u64),
+    base: u64,
+    /// When `base` was taken.
+    base_at: Timestamp,
 }
 
 /// The number of tasks that a metric asks for, and a text with the figures behind it.
@@ -36,7 +38,7 @@ type Need = (u64, String);
 
 impl History {
     pub fn new(replicas: u64, now: Timestamp) -> Self {
-        Self { began: now, last_look: now, needs: [(now, replicas)].into(), base: (now, replicas) }
+        Self { began: now, last_look: now, needs: [(now, replicas)].into(), base: replicas, base_at: now }
     }
 
     /// The time since which the planner has checked the service without a pause.
@@ -81,12 +83,13 @@ pub fn decide(input: &Input<'_>, wanted: &Autoscale, replicas: u64, history: &mu
     let is_blind = measured.lost_at.is_some_and(|at| now.since(at) < LONG);
     let need = need.max(if is_blind || is_updating { replicas } else { 1 }).clamp(wanted.min.max(1), wanted.max);
     let peak = history.peak(need, wanted.window, now);
-    if now.since(history.base.0) >= GROWTH {
-        history.base = (now, replicas);
+    if now.since(history.base_at) >= GROWTH {
+        history.base = replicas;
+        history.base_at = now;
     }
     // While a task is pending, further tasks would only be pending too.
     let is_full = input.live().any(|row| row.state == TaskState::Pending);
-    let grown = need.min(history.base.1.max(1) * 10);
+    let grown = need.min(history.base.max(1) * 10);
     let count = if grown > replicas && !is_full { grown } else { peak.min(replicas) };
     (count != replicas).then_some((count, figures))
 }

@@ -21,7 +21,8 @@ pub(super) fn plan(
     state: &State,
     service: &Service,
     measurements: &Measurements,
-    (watched_since, now): (Timestamp, Timestamp),
+    watched_since: Timestamp,
+    now: Timestamp,
 ) -> Option<Group> {
     let others = others_of_stack(state, &service.spec, |other| idle_time(other).is_some());
     let members: Vec<_> = [service].into_iter().chain(others).collect();

@@ -53,7 +53,9 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), G
         http_port, https_port, nodes, trusted_proxies, acme_directory, acme_email, acme_root, ..
     } = settings;
     nodes.iter().try_for_each(|text| constraint::parse(text).map(drop))?;
-    settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
+    if let Some(own) = &settings.dns {
+        dns::check(own, state)?;
+    }
     check_domain(&settings.domain)?;
     way_in::check(settings, state)?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());

@@ -7,14 +7,19 @@ use rustls::sign::CertifiedKey;
 use skep_key_formats::pem;
 use skep_proto::model::Timestamp;
 
-/// The start and the end of the first certificate's validity.
-pub fn validity(text: &str) -> Option<(Timestamp, Timestamp)> {
+pub struct Validity {
+    pub from: Timestamp,
+    pub until: Timestamp,
+}
+
+/// When the first certificate is valid.
+pub fn validity(text: &str) -> Option<Validity> {
     let chain = pem::certificates(text).ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let from = leaf.validity().not_before;
     let to = leaf.validity().not_after;
     let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
-    Some((time(from.timestamp()), time(to.timestamp())))
+    Some(Validity { from: time(from.timestamp()), until: time(to.timestamp()) })
 }
 
 /// Whether clients accept the first certificate for a route's host. Any certificate is accepted for the route that

@@ -13,6 +13,7 @@ use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::Tls;
 use skep_proto::model::{Document, Timestamp};
 
+use super::pem::Validity;
 use crate::store::State;
 
 /// The pause in minutes after each consecutive failure. The first pause is zero, so that the other challenge is tried
@@ -149,7 +150,7 @@ pub fn has_moved(before: &[IpAddr], now: &[IpAddr]) -> bool {
 /// Without advice from the authority, a certificate is renewed with a third of its life left, and a short-lived one with
 /// half (Let's Encrypt's integration guide).
 pub fn issued(record: &mut CertificateRecord, pem: String, issuer: String, now: Timestamp) {
-    let (from, expires) = super::pem::validity(&pem).unwrap_or((now, now));
+    let Validity { from, until: expires } = super::pem::validity(&pem).unwrap_or(Validity { from: now, until: now });
     let from = from.max(now);
     // Where a clock is wrong, a new certificate may seem to be due at once.
     let life = expires.since(from);

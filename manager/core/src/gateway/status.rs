@@ -99,7 +99,7 @@ fn certificate(state: &State, host: &str, secrets: &mut Secrets<'_>) -> Option<C
             let text = secrets::read(state, chain).unwrap_or_default();
             let is_foreign = || (!pem::covers(&text, host)).then(|| format!("the secret {chain} is for another host"));
             let error = secrets.check_certificate(&tls).err().map(|error| error.to_string()).or_else(is_foreign);
-            ("secret", (pem::validity(&text).map(|(_, end)| end), error))
+            ("secret", (pem::validity(&text).map(|validity| validity.until), error))
         }
     };
     Some(CertificateStatus { host: host.to_owned(), source: source.into(), expires, error: error.unwrap_or_default() })

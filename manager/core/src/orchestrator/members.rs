@@ -27,11 +27,19 @@ use crate::store::{Change, Group, Reference, State, TaskRow};
 /// The slots that are not empty.
 type Judged<'a> = BTreeMap<u32, (Verdict, Slot<'a>)>;
 
-/// Returns the slots above `wanted` as two lists: the slots to remove now, and the slots that wait for their turn.
-pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, wanted: u32) -> (Vec<u32>, Vec<u32>) {
+/// The numbers of the slots that a service no longer needs.
+pub(super) struct Surplus {
+    /// The slots to remove now.
+    pub now: Vec<u32>,
+    /// The slots that wait for their turn.
+    pub later: Vec<u32>,
+}
+
+/// Returns the slots above `wanted`.
+pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, wanted: u32) -> Surplus {
     let mut now: Vec<u32> = judged.keys().rev().copied().take_while(|number| *number > wanted).collect();
     if members == Members::Parallel {
-        return (now, Vec::new());
+        return Surplus { now, later: Vec::new() };
     }
     let highest = now.first().copied().unwrap_or(u32::MAX);
     let is_stopping = input.state.rows_of_service(input.reference).any(|(_, row)| {
@@ -45,7 +53,7 @@ pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
     let is_staying_ready = |number| judged.get(&number).is_some_and(|member| is_ready(input, member));
     let may_leave = !is_stopping && (1..=wanted).all(is_staying_ready);
     let later = now.split_off(now.len().min(usize::from(may_leave)));
-    (now, later)
+    Surplus { now, later }
 }
 
 /// The empty slots that get a task now.

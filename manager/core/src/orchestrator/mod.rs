@@ -270,7 +270,11 @@ impl<'a> Input<'a> {
         let rows = self.state.rows_of_service(self.reference).map(|(_, row)| row);
         let since = rows.filter(|row| row.is_live() && row.desired == TaskState::Ready).map(|row| row.created_ms).min();
         let until = since.map(|since| Timestamp(since).after(dependency::RESTART_WAIT));
-        until.into_iter().filter(|until| *until > now).for_each(|until| plan.recheck(until));
+        if let Some(until) = until
+            && until > now
+        {
+            plan.recheck(until);
+        }
         until.is_none_or(|until| until > now)
     }
 

@@ -39,7 +39,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         }
         let verdict = slot.judge_keeping(input.state, env.now, &kept);
         if !surges {
-            held.insert(number, start_or_hold(input, &mut holds, (number, &slot), env, &mut plan));
+            held.insert(number, start_or_hold(input, &mut holds, number, &slot, env, &mut plan));
         }
         if verdict == Verdict::Empty {
             vacated.insert(number, slot);
@@ -50,18 +50,17 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
 
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     let highest = u32::try_from(replicas).unwrap_or(u32::MAX);
-    let (surplus, waiting) = match members {
+    let surplus = match members {
         Some(members) => members::surplus(input, members, &judged, highest),
         None => {
             let count = judged.len().saturating_sub(wanted);
-            (
-                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(input, &judged, count)),
-                Vec::new(),
-            )
+            let now =
+                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(input, &judged, count));
+            members::Surplus { now, later: Vec::new() }
         }
     };
-    judged.retain(|number, _| !waiting.contains(number));
-    for number in surplus {
+    judged.retain(|number, _| !surplus.later.contains(number));
+    for number in surplus.now {
         if let Some((_, slot)) = judged.remove(&number) {
             let changes: Vec<Change> = slot.tasks().filter_map(|(handle, row)| remove(handle, row)).collect();
             plan.groups.push(changes.into());
@@ -85,7 +84,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let mut tended = Tended::default();
     for (number, (verdict, slot)) in judged {
         let hold = held.remove(&number).unwrap_or(Hold::None);
-        tended.add(input, (number, slot), (verdict, hold), still_running.contains(&number), env, &mut plan);
+        let waits = still_running.contains(&number);
+        tended.add(input, JudgedSlot { number, slot, verdict, hold, waits }, env, &mut plan);
     }
     let Tended { occupied, replaced, .. } = tended;
     update::plan(input, &occupied, replaced, env, &mut plan);
@@ -99,7 +99,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
 pub(super) fn start_or_hold(
     input: &Input<'_>,
     holds: &mut Holds<'_>,
-    (number, slot): (u32, &Slot<'_>),
+    number: u32,
+    slot: &Slot<'_>,
     env: &Env<'_>,
     plan: &mut Plan,
 ) -> Hold {
@@ -108,6 +109,16 @@ pub(super) fn start_or_hold(
         input.start_ready(slot, env, plan);
     }
     hold
+}
+
+/// A slot that stays, and what was decided about it.
+pub(super) struct JudgedSlot<'a> {
+    pub number: u32,
+    pub slot: Slot<'a>,
+    pub verdict: Verdict,
+    pub hold: Hold,
+    /// A replacement starts only after the old task has exited.
+    pub waits: bool,
 }
 
 /// The slots that stay.
@@ -121,16 +132,9 @@ pub(super) struct Tended<'a> {
 }
 
 impl<'a> Tended<'a> {
-    /// Replaces the slot's task if necessary. With `waits`, the replacement starts only after the old task has exited.
-    pub fn add(
-        &mut self,
-        input: &Input<'_>,
-        (number, slot): (u32, Slot<'a>),
-        (verdict, hold): (Verdict, Hold),
-        waits: bool,
-        env: &mut Env<'_>,
-        plan: &mut Plan,
-    ) {
+    /// Replaces the slot's task if necessary.
+    pub fn add(&mut self, input: &Input<'_>, judged: JudgedSlot<'a>, env: &mut Env<'_>, plan: &mut Plan) {
+        let JudgedSlot { number, slot, verdict, hold, waits } = judged;
         let order = Order::of(&input.service.spec);
         // The new spec may succeed where the old one failed. During a surge, the rollout itself decides when the slot
         // gets the new spec.

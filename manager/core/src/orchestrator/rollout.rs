@@ -39,7 +39,7 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
             rollout.earlier_migration = Some(row.id);
         }
         rollout.is_busy |=
-            row.is_live() && !in_place::has_no_process(state, handle) && is_busy(state, service, (handle, row));
+            row.is_live() && !in_place::has_no_process(state, handle) && is_busy(state, service, handle, row);
         if row.spec_version == service.iteration() {
             slots.entry(row.slot_key()).or_default().push((handle, row));
         }
@@ -115,7 +115,7 @@ fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u3
     }
 }
 
-fn is_busy(state: &State, service: &Service, (handle, row): (u32, &TaskRow)) -> bool {
+fn is_busy(state: &State, service: &Service, handle: u32, row: &TaskRow) -> bool {
     match (state.reason(handle), row.state) {
         (Some(reason), _) => reason.is_volume_in_transit(),
         (None, TaskState::Running) => {

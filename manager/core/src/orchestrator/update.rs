@@ -249,7 +249,7 @@ pub(super) fn handover(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> Vec<Group>
             && (!slot.is_outdated(input.service) || row.spec_version == newest.spec_version)
             && ((slot.occupant.is_running && serves())
                 || (starts_after_others && newest.state >= TaskState::Ready)
-                || placement::needs_room_of(input.state, newest, (*handle, row), starts_after_others))
+                || placement::needs_room_of(input.state, newest, *handle, row, starts_after_others))
     };
     let stops = slot.tasks().filter(is_due).filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
     stops.map(Group::of).collect()
@@ -361,7 +361,7 @@ pub(super) fn decisive_failure(
 ) -> Option<TaskId> {
     let version = input.service.spec_version;
     let failed = input.state.rows_of_service(input.reference).filter(|(handle, row)| {
-        row.spec_version == version && row.created_ms >= began.0 && update_failure::fails(input, (*handle, row), config)
+        row.spec_version == version && row.created_ms >= began.0 && update_failure::fails(input, *handle, row, config)
     });
     let mut failed = failed.map(|(_, row)| row.id);
     let first = failed.next()?;

@@ -16,7 +16,7 @@ use skep_proto::model::{Service, TaskState, Timestamp};
 use super::{Input, in_place, warm_up};
 use crate::store::{State, TaskRow};
 
-pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &UpdateConfig) -> bool {
+pub(super) fn fails(input: &Input<'_>, handle: u32, row: &TaskRow, config: &UpdateConfig) -> bool {
     let Input { state, service, .. } = *input;
     let is_excused = |at| config.is_of_apply() && warm_up::excuses_crash(state, service, at);
     if matches!(row.state, TaskState::Failed | TaskState::Rejected) {

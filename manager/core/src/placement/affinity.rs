@@ -16,15 +16,15 @@ use skep_proto::model::{Labels, TaskState};
 use super::columns::{Bits, Refused};
 use super::eviction::{MustMove, must_move};
 use super::filter::Filter;
-use crate::pods;
+use crate::pods::{self, WorkloadPosition};
 use crate::store::{Reference, ServiceRef, State, TaskRow};
 
 /// The pods on all nodes.
 pub(crate) struct Neighbours<'a> {
     state: &'a State,
     namespaces: Vec<Namespace>,
-    /// The positions of the namespace and of the workload in it, by the name of the service.
-    workloads: BTreeMap<String, (usize, usize)>,
+    /// By the name of the service.
+    workloads: BTreeMap<String, WorkloadPosition>,
     /// The labels of nodes, by handle.
     nodes: BTreeMap<u32, Labels>,
     groups: BTreeMap<Identity, Peers<'a>>,
@@ -97,8 +97,9 @@ impl<'a> Neighbours<'a> {
         let namespaces: Vec<Namespace> = pods::namespaces(state).collect();
         let mut workloads = BTreeMap::new();
         for (outer, namespace) in namespaces.iter().enumerate() {
-            let all = namespace.workloads.iter().enumerate();
-            workloads.extend(all.map(|(inner, workload)| (workload.service.clone(), (outer, inner))));
+            for (inner, workload) in namespace.workloads.iter().enumerate() {
+                workloads.insert(workload.service.clone(), WorkloadPosition { namespace: outer, workload: inner });
+            }
         }
         let services: Vec<ServiceRef> =
             workloads.keys().filter_map(|name| state.services().reference(state.services().named(name)?.id)).collect();
@@ -224,7 +225,7 @@ impl<'a> Neighbours<'a> {
     fn pod(&self, identity: Identity) -> Option<Pod<'a>> {
         let (service, spec) =
             self.state.services().lookup(identity.service).zip(self.state.spec(identity.service, identity.version))?;
-        let (namespace, position) = *self.workloads.get(&service.spec.annotations.name)?;
+        let WorkloadPosition { namespace, workload: position } = *self.workloads.get(&service.spec.annotations.name)?;
         let workload = &self.namespaces[namespace].workloads[position];
         let details = PodDetails::of_task(&spec.task);
         Some(Pod {

@@ -20,7 +20,7 @@ use skep_proto::model::{Labels, NodeId, Service, ServiceMode, Timestamp};
 
 use super::targets::Targets;
 use super::{holder, mounts};
-use crate::pods;
+use crate::pods::{self, WorkloadPosition};
 use crate::store::{ServiceRef, State, TaskRow};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -37,8 +37,7 @@ pub(crate) struct Pod {
 pub(crate) struct Distance<'a> {
     state: &'a State,
     namespaces: Vec<Namespace>,
-    /// The positions of the namespace and of the workload in it.
-    workloads: BTreeMap<ServiceRef, (usize, usize)>,
+    workloads: BTreeMap<ServiceRef, WorkloadPosition>,
     /// Pods that are on their way to a node.
     expected: Vec<(Pod, NodeId)>,
 }
@@ -68,7 +67,9 @@ impl<'a> Distance<'a> {
         for (outer, namespace) in namespaces.iter().enumerate() {
             for (inner, workload) in namespace.workloads.iter().enumerate() {
                 let service = state.services().named(&workload.service).filter(|service| !service.pending_delete);
-                workloads.extend(service.and_then(|own| Some((state.services().reference(own.id)?, (outer, inner)))));
+                if let Some(reference) = service.and_then(|own| state.services().reference(own.id)) {
+                    workloads.insert(reference, WorkloadPosition { namespace: outer, workload: inner });
+                }
             }
         }
         Self { state, namespaces, workloads, expected: Vec::new() }
@@ -135,8 +136,9 @@ impl<'a> Distance<'a> {
     }
 
     fn workload(&self, service: ServiceRef) -> Option<(&Namespace, &Workload)> {
-        let (outer, inner) = *self.workloads.get(&service)?;
-        Some((&self.namespaces[outer], &self.namespaces[outer].workloads[inner]))
+        let position = self.workloads.get(&service)?;
+        let namespace = &self.namespaces[position.namespace];
+        Some((namespace, &namespace.workloads[position.workload]))
     }
 
     /// Returns the nodes of a service's pods. A member counts as being on the node that has or is getting its volume,

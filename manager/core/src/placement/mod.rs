@@ -59,13 +59,19 @@ pub fn preferred_node(state: &State, service: ServiceRef, version: u64, now: Tim
 
 /// Whether a task that finds no node would fit on the node of an earlier task of its slot if the earlier task stopped.
 /// A task that runs beside the earlier task must find resources of its own, and can only take over the host-mode ports.
-pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), starts_after: bool) -> bool {
+pub fn needs_room_of(
+    state: &State,
+    task: &TaskRow,
+    earlier_handle: u32,
+    earlier: &TaskRow,
+    starts_after: bool,
+) -> bool {
     let is_refused = task.state == TaskState::Pending
         && task.service.is_some_and(|service| {
             let of_task = state.reference(task.id).and_then(|task| state.reason(task.handle()));
             state.explanation(service, task.spec_version).is_some() || of_task.is_some()
         });
-    let (Some(spec), Some(node), true) = (state.spec_of(task), earlier.1.node, is_refused) else { return false };
+    let (Some(spec), Some(node), true) = (state.spec_of(task), earlier.node, is_refused) else { return false };
     let mut cache = Cache::default();
     cache.refresh(state);
     let mut columns = Columns::of(state, &cache);
@@ -80,10 +86,10 @@ pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), st
     if spec.task.placement.max_replicas == 0 && fits(&columns, neighbours.as_ref()) {
         return false;
     }
-    let released = if starts_after { state.spec_of(earlier.1) } else { None };
-    columns.without(node.handle(), earlier.0, released);
+    let released = if starts_after { state.spec_of(earlier) } else { None };
+    columns.without(node.handle(), earlier_handle, released);
     if let Some(all) = &mut neighbours {
-        all.remove(earlier.0);
+        all.remove(earlier_handle);
     }
     fits(&columns, neighbours.as_ref())
 }

@@ -41,7 +41,7 @@ impl<'a> Targets<'a> {
 
     pub fn reserve(&mut self, node: NodeId, tasks: &[ServiceRef]) {
         let Some(node) = self.state.nodes().reference(node) else { return };
-        for (service, version, spec) in specs(self.state, tasks) {
+        for CurrentSpec { service, version, spec } in specs(self.state, tasks) {
             if let Some(all) = &mut self.neighbours {
                 all.add(Candidate::of_spec(service, version), node.handle());
             }
@@ -75,7 +75,7 @@ impl<'a> Targets<'a> {
         let mut own = ServiceTasks::default();
         let mut best = fitting.iter().next();
         let mut counted = None;
-        for (service, version, spec) in specs(state, tasks) {
+        for CurrentSpec { service, version, spec } in specs(state, tasks) {
             if counted.replace(service) != Some(service) {
                 own.count(state, service, version, self.now);
                 self.expected.iter().filter(|(other, _)| *other == service).for_each(|(_, node)| own.take(*node));
@@ -84,8 +84,8 @@ impl<'a> Targets<'a> {
             fitting = columns.fitting(state, &mut self.cache, spec, &mut refused, Some(&fitting));
             refused.add(Filter::MaxReplicas, fitting.retain(|node| own.allows(node, spec)));
             if let Some(neighbours) = &self.neighbours {
-                let others = specs(state, tasks).filter(|(other, ..)| *other != service);
-                let others: Vec<_> = others.map(|(other, version, _)| Candidate::of_spec(other, version)).collect();
+                let others = specs(state, tasks).filter(|other| other.service != service);
+                let others: Vec<_> = others.map(|other| Candidate::of_spec(other.service, other.version)).collect();
                 neighbours.retain(Candidate::of_spec(service, version), &others, &mut fitting, &mut refused);
             }
             let keys = fitting.iter().map(|node| own.key(node, &columns)).collect();
@@ -103,9 +103,16 @@ impl<'a> Targets<'a> {
     }
 }
 
-fn specs<'a>(state: &'a State, tasks: &[ServiceRef]) -> impl Iterator<Item = (ServiceRef, u64, &'a SharedSpec)> {
+/// The spec in force of a service.
+struct CurrentSpec<'a> {
+    service: ServiceRef,
+    version: u64,
+    spec: &'a SharedSpec,
+}
+
+fn specs<'a>(state: &'a State, tasks: &[ServiceRef]) -> impl Iterator<Item = CurrentSpec<'a>> {
     tasks.iter().filter_map(|service| {
         let version = state.services().lookup(*service)?.spec_version;
-        Some((*service, version, state.spec(*service, version)?))
+        Some(CurrentSpec { service: *service, version, spec: state.spec(*service, version)? })
     })
 }

@@ -6,6 +6,14 @@ use skep_proto::model::{Document, Labels, Service};
 
 use crate::store::{SharedSpec, State};
 
+/// Where a workload is in a list of namespaces.
+#[derive(Debug, Clone, Copy)]
+pub struct WorkloadPosition {
+    pub namespace: usize,
+    /// Among the workloads of that namespace.
+    pub workload: usize,
+}
+
 /// Whether any namespace has workloads or Services.
 pub fn exist(state: &State) -> bool {
     state.documents().named_with_prefix(Kind::Namespace.resource()).next().is_some()

@@ -28,7 +28,9 @@ use crate::placement::service_tasks::{ROUND, ServiceTasks};
 use crate::placement::writers::RemovedWriters;
 use crate::placement::{eviction, filter_by_affinity, mounts};
 use crate::reconcile::{Env, Plan, Planner, isolate};
-use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched};
+use crate::store::{
+    Change, ExplainedSpec, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched,
+};
 use crate::volumes::moves;
 
 pub use crate::placement::columns::Cache;
@@ -115,8 +117,8 @@ fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) ->
 
 /// Deletes explanations of specs without waiting tasks.
 fn delete_explanations(state: &State, plan: &mut Plan) {
-    for (handle, spec_version, _) in state.explanations() {
-        let service = state.services().at(handle).and_then(|s| state.services().reference(s.id));
+    for ExplainedSpec { service_handle, spec_version, .. } in state.explanations() {
+        let service = state.services().at(service_handle).and_then(|s| state.services().reference(s.id));
         if let Some(service) = service.filter(|s| state.unplaced_of(*s, spec_version).next().is_none()) {
             plan.groups.extend(state.explain_spec(service, spec_version, None).map(Group::of));
         }
@@ -310,7 +312,7 @@ impl Round<'_> {
             Location::Required { volume, nodes } => (nodes, Some(volume)),
         };
         if let Some(owner) = spec.task.shared_network() {
-            return self.place_beside(owner, required.map(|_| nodes), (handle, row), spec, query);
+            return self.place_beside(owner, required.map(|_| nodes), handle, row, spec, query);
         }
         // Wait while a stopping task still writes to the volume. Its exit triggers another plan.
         if nodes.iter().any(|node| has_stopping_writer(query, *node)) {
@@ -341,7 +343,8 @@ impl Round<'_> {
         &mut self,
         owner: &str,
         data: Option<Vec<NodeRef>>,
-        (handle, row): (u32, &TaskRow),
+        handle: u32,
+        row: &TaskRow,
         spec: &SharedSpec,
         query: Query<'_>,
     ) {

@@ -14,7 +14,7 @@ use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
 use super::row::{TaskExtra, TaskRow};
 use super::state::{AnsweredRequest, State, generation_after};
 use super::status::{Codes, Explanation};
-use super::touched::{Touched, TouchedTask};
+use super::touched::{Touched, TouchedAuthor, TouchedTask};
 
 mod placement;
 mod reports;
@@ -127,17 +127,17 @@ impl State {
             Change::Allocate { task, if_version, addresses } => self.allocate(context, *task, *if_version, addresses),
             Change::Assign { task, if_version, node } => self.assign(context, *task, *if_version, *node),
             Change::Status { task, state, at_ms, exit } => {
-                self.observe(context, *task, (*state, *at_ms, *exit), &Observed::default());
+                self.observe(context, *task, *state, *at_ms, *exit, &Observed::default());
                 Ok(())
             }
             Change::Report { task, state, at_ms, exit, message, error, host_ports } => {
                 let observed = Observed { message, error, host_ports, codes: Codes::default() };
-                self.observe(context, *task, (*state, *at_ms, *exit), &observed);
+                self.observe(context, *task, *state, *at_ms, *exit, &observed);
                 Ok(())
             }
             Change::CodedReport { task, state, at_ms, exit, message, error, host_ports, codes } => {
                 let observed = Observed { message, error, host_ports, codes: (**codes).clone() };
-                self.observe(context, *task, (*state, *at_ms, *exit), &observed);
+                self.observe(context, *task, *state, *at_ms, *exit, &observed);
                 Ok(())
             }
             Change::Desire { task, if_version, to } => self.desire(context, *task, *if_version, *to),
@@ -165,7 +165,7 @@ impl State {
                 self.put(context, *kind, *id, *if_version, bytes)?;
                 let author = convert::author(bytes);
                 if !author.is_empty() {
-                    context.touched.authors.push((*kind, *id, author));
+                    context.touched.authors.push(TouchedAuthor { kind: *kind, id: *id, name: author });
                 }
                 Ok(())
             }

@@ -32,7 +32,7 @@ impl State {
             return invalid("a task with this id exists");
         }
         let is_same = |other: &Attached| (other.network, other.container) == (attached.network, attached.container);
-        if self.attachments_of_containers().any(|(_, row, other)| !row.is_dead() && is_same(other)) {
+        if self.attachments_of_containers().any(|other| !other.row.is_dead() && is_same(other.attached)) {
             return invalid("the container is attached to the network already");
         }
         let handle = self.rows.next_handle();

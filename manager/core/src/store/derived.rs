@@ -98,11 +98,18 @@ pub(super) struct Parts<'a> {
 }
 
 /// The addresses of a live task on its first network.
-fn first_addresses(parts: Parts<'_>) -> Option<(NetworkRef, Ipv4Addr, Option<Ipv6Addr>)> {
+#[derive(PartialEq, Eq)]
+struct FirstAddresses {
+    network: NetworkRef,
+    v4: Ipv4Addr,
+    v6: Option<Ipv6Addr>,
+}
+
+fn first_addresses(parts: Parts<'_>) -> Option<FirstAddresses> {
     if parts.row.is_dead() {
         return None;
     }
-    parts.row.attachment.map(|first| (first.network, first.address, parts.address6))
+    parts.row.attachment.map(|first| FirstAddresses { network: first.network, v4: first.address, v6: parts.address6 })
 }
 
 /// The other addresses of a live task.
@@ -153,7 +160,7 @@ impl Derived {
         let before = old.and_then(first_addresses);
         let after = new.and_then(first_addresses);
         if before != after {
-            let both = |(network, v4, v6): (NetworkRef, Ipv4Addr, Option<Ipv6Addr>)| {
+            let both = |FirstAddresses { network, v4, v6 }: FirstAddresses| {
                 [IpAddr::V4(v4)].into_iter().chain(v6.map(IpAddr::V6)).map(move |address| (network, address))
             };
             before.into_iter().flat_map(both).for_each(|(network, address)| self.addresses.remove(network, address));

@@ -430,8 +430,9 @@ impl State {
         if by.is_empty()
             && let Some(reference) = self.networks.reference(network.id)
         {
-            let on_it = self.attachments_of_containers().filter(|(_, row, a)| !row.is_dead() && a.network == reference);
-            by.extend(on_it.take(10).map(|(_, row, _)| row.id.to_string()));
+            let on_it =
+                self.attachments_of_containers().filter(|one| !one.row.is_dead() && one.attached.network == reference);
+            by.extend(on_it.take(10).map(|one| one.row.id.to_string()));
         }
         self.unused(Kind::Network, &network.spec.annotations.name, by)
     }
@@ -583,7 +584,7 @@ fn put_plain<T: Object>(table: &mut Table<T>, context: &mut Context<'_>, mut obj
 }
 
 fn remove_plain<T: Object>(table: &mut Table<T>, id: u128, digest: &mut u64) -> u32 {
-    let (reference, _, hash) = table.remove(id).expect("just found");
+    let (reference, hash) = table.remove(id).expect("just found");
     *digest ^= hash;
     reference.handle()
 }

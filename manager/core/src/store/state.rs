@@ -85,6 +85,20 @@ pub(super) struct AnsweredRequest {
     pub outcome: Outcome,
 }
 
+/// The attachment of a plain container, with the row that stands for it.
+pub struct ContainerAttachment<'a> {
+    pub handle: u32,
+    pub row: &'a TaskRow,
+    pub attached: &'a Arc<Attached>,
+}
+
+/// A spec whose tasks find no node, with the reason.
+pub struct ExplainedSpec<'a> {
+    pub service_handle: u32,
+    pub spec_version: u64,
+    pub explanation: &'a Arc<Explanation>,
+}
+
 impl State {
     /// Raft index of the last applied entry.
     pub fn index(&self) -> u64 {
@@ -263,8 +277,10 @@ impl State {
     }
 
     /// Attachments of plain containers, dead ones included, by handle.
-    pub fn attachments_of_containers(&self) -> impl Iterator<Item = (u32, &TaskRow, &Arc<Attached>)> + '_ {
-        self.attached.iter().filter_map(|(handle, attached)| Some((*handle, self.row_at(*handle)?, attached)))
+    pub fn attachments_of_containers(&self) -> impl Iterator<Item = ContainerAttachment<'_>> + '_ {
+        self.attached.iter().filter_map(|(handle, attached)| {
+            Some(ContainerAttachment { handle: *handle, row: self.row_at(*handle)?, attached })
+        })
     }
 
     pub fn rows(&self) -> impl Iterator<Item = (u32, &TaskRow)> + '_ {
@@ -388,8 +404,10 @@ impl State {
         address: Option<IpAddr>,
     ) -> impl Iterator<Item = &Arc<Service>> {
         let from = self.derived.ingress_ports.range((protocol, port, None)..);
-        let same = from.take_while(move |(key, _)| (key.0, key.1) == (protocol, port));
-        let overlapping = same.filter(move |(key, _)| skep_proto::model::service::addresses_overlap(key.2, address));
+        let same =
+            from.take_while(move |((own_protocol, own_port, _), _)| (*own_protocol, *own_port) == (protocol, port));
+        let overlapping =
+            same.filter(move |((_, _, own), _)| skep_proto::model::service::addresses_overlap(*own, address));
         overlapping.filter_map(|(_, service)| self.services.at(*service))
     }
 
@@ -422,8 +440,12 @@ impl State {
     }
 
     /// All explanations, by service handle and spec version.
-    pub fn explanations(&self) -> impl Iterator<Item = (u32, u64, &Arc<Explanation>)> + '_ {
-        self.blocked.iter().map(|((service, version), why)| (*service, *version, why))
+    pub fn explanations(&self) -> impl Iterator<Item = ExplainedSpec<'_>> + '_ {
+        self.blocked.iter().map(|((service, version), explanation)| ExplainedSpec {
+            service_handle: *service,
+            spec_version: *version,
+            explanation,
+        })
     }
 
     fn to_task(&self, handle: u32, row: &TaskRow) -> Task {

@@ -272,13 +272,13 @@ impl<T: Object> Table<T> {
         (T::Ref::new(handle, generation), xor ^ hash)
     }
 
-    /// Deletes an object. Returns its reference, the object, and the value by which the digest changes (XOR).
-    pub(super) fn remove(&mut self, id: u128) -> Option<(T::Ref, Arc<T>, u64)> {
+    /// Deletes an object. Returns its reference, and the value by which the digest changes (XOR).
+    pub(super) fn remove(&mut self, id: u128) -> Option<(T::Ref, u64)> {
         let handle = self.ids.remove(&id)?;
         let slot = self.slots.remove(&handle).expect("an indexed id has a slot");
         self.drop_name(&slot.value, handle);
         self.free.insert(handle, slot.generation.saturating_add(1));
-        Some((T::Ref::new(handle, slot.generation), slot.value, slot.hash))
+        Some((T::Ref::new(handle, slot.generation), slot.hash))
     }
 
     fn drop_name(&mut self, old: &T, handle: u32) {

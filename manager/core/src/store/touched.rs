@@ -26,6 +26,14 @@ pub struct TouchedObject {
     pub handle: u32,
 }
 
+/// The author of a change to an object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TouchedAuthor {
+    pub kind: Kind,
+    pub id: u128,
+    pub name: String,
+}
+
 /// Everything that one call of `apply` changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Touched {
@@ -37,7 +45,7 @@ pub struct Touched {
     pub objects: Vec<TouchedObject>,
     /// The author of each change that a client has made to an object. If an object has several entries, the last one
     /// counts.
-    pub authors: Vec<(Kind, u128, String)>,
+    pub authors: Vec<TouchedAuthor>,
 }
 
 impl Touched {
@@ -59,7 +67,7 @@ impl Touched {
     pub(super) fn size(&self) -> usize {
         const ADDED: usize = 16;
         let part = |bytes: usize| if bytes == 0 { 0 } else { bytes + ADDED };
-        let names = self.authors.iter().map(|(_, _, name)| part(name.len())).sum::<usize>();
+        let names = self.authors.iter().map(|author| part(author.name.len())).sum::<usize>();
         size_of::<Self>()
             + ADDED
             + part(size_of_val(&*self.tasks))

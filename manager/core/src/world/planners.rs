@@ -93,7 +93,9 @@ impl World {
             planner.add_all(&state);
             let plan = planner.plan(&state, &mut env);
             all.groups.extend(plan.groups);
-            plan.recheck_at.into_iter().for_each(|at| all.recheck(at));
+            if let Some(at) = plan.recheck_at {
+                all.recheck(at);
+            }
         }
         all
     }

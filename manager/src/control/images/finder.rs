@@ -109,7 +109,8 @@ impl Finder {
         remote: &dyn RemoteImages,
         state: &State,
         reference: &str,
-        (node, may_pull): (NodeId, bool),
+        node: NodeId,
+        may_pull: bool,
     ) -> Option<Found> {
         let deadline = Instant::now() + PULL;
         let puller = may_pull.then_some(node);

@@ -61,7 +61,7 @@ impl Control {
         let state = self.parts.store.view();
         let mut offers = Vec::new();
         for node in nodes {
-            let found = self.images.find(&*self.parts.remote, &state, reference, (*node, false)).await;
+            let found = self.images.find(&*self.parts.remote, &state, reference, *node, false).await;
             let found = found.ok_or_else(|| {
                 let text = format!("no node has the image {reference}: build, load or pull it on one of them first");
                 ControlError::InvalidArgument(text)

@@ -118,7 +118,7 @@ impl Directory {
                 self.stranded.insert((owner, handle));
             } else {
                 self.stranded.remove(&(owner, handle));
-                self.update_endpoint((owner, handle), true, unready, &mut update);
+                self.update_endpoint(owner, handle, true, unready, &mut update);
             }
         }
         owners.into_iter().for_each(|owner| self.update_stranded(owner, unready, &mut update));
@@ -181,16 +181,12 @@ impl Directory {
         let has_other = !stranded.is_empty()
             && all.any(|(handle, endpoint)| endpoint.view.serving && !self.stranded.contains(&(owner, *handle)));
         drop(all);
-        stranded.into_iter().for_each(|task| self.update_endpoint(task, !has_other, unready, update));
+        for (owner, handle) in stranded {
+            self.update_endpoint(owner, handle, !has_other, unready, update);
+        }
     }
 
-    fn update_endpoint(
-        &mut self,
-        (owner, handle): (Owner, u32),
-        may_serve: bool,
-        unready: &Unready,
-        update: &mut Update,
-    ) {
+    fn update_endpoint(&mut self, owner: Owner, handle: u32, may_serve: bool, unready: &Unready, update: &mut Update) {
         let view = &*self.view;
         let task = view.task_at(handle).filter(|task| task.service == owner);
         let new = task.as_ref().filter(|task| !fixed::is_displaced(view, task)).and_then(|task| {

@@ -10,11 +10,18 @@ use tokio::time::Instant;
 /// Between two checks whether a task may still wait.
 const RECHECK: Duration = Duration::from_secs(1);
 
+#[derive(Debug)]
+struct Wait {
+    /// The position of the task.
+    handle: u32,
+    first_limit: Instant,
+    until: Instant,
+}
+
 /// The waiting tasks.
 #[derive(Debug, Default)]
 pub struct Draining {
-    /// Position, the first limit, and until when the task waits.
-    until: HashMap<TaskId, (u32, Instant, Instant)>,
+    waits: HashMap<TaskId, Wait>,
     /// Tasks that have waited long enough: a node that does not answer must not prevent others from stopping tasks.
     expired: HashSet<TaskId>,
 }
@@ -24,31 +31,31 @@ impl Draining {
     /// ends.
     pub fn must_wait(&mut self, task: TaskId, handle: u32, limit: Instant, is_routed: impl FnOnce() -> bool) -> bool {
         if self.expired.remove(&task) || !is_routed() {
-            self.until.remove(&task);
+            self.waits.remove(&task);
             return false;
         }
-        self.until.entry(task).or_insert((handle, limit, limit));
+        self.waits.entry(task).or_insert(Wait { handle, first_limit: limit, until: limit });
         true
     }
 
     /// When the next task has waited long enough.
     pub fn next(&self) -> Option<Instant> {
-        self.until.values().map(|(.., until)| *until).min()
+        self.waits.values().map(|wait| wait.until).min()
     }
 
     /// Ends the waiting of tasks that have waited long enough, and returns their positions. `extra` returns how much
     /// longer than its first limit a task may wait now.
     pub fn take_expired(&mut self, now: Instant, extra: impl Fn(TaskId) -> Duration) -> Vec<u32> {
-        let Self { until, expired } = self;
-        let due = until.extract_if(|task, (_, first, at)| {
-            if *at <= now {
-                *at = (*first + extra(*task)).min(now + RECHECK);
+        let Self { waits, expired } = self;
+        let due = waits.extract_if(|task, wait| {
+            if wait.until <= now {
+                wait.until = (wait.first_limit + extra(*task)).min(now + RECHECK);
             }
-            *at <= now
+            wait.until <= now
         });
-        due.map(|(task, (handle, ..))| {
+        due.map(|(task, wait)| {
             expired.insert(task);
-            handle
+            wait.handle
         })
         .collect()
     }

@@ -104,7 +104,8 @@ impl Routing {
     pub fn subscribe(
         &mut self,
         (node, session): (NodeId, u64),
-        (added, removed): (&[Topic], &[Topic]),
+        added: &[Topic],
+        removed: &[Topic],
         draining: Vec<TaskId>,
     ) -> Vec<Released> {
         let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else {

@@ -43,7 +43,15 @@ pub struct Troubles {
     memory: Duration,
     /// The daemon of each node, and when it had to connect again.
     sessions: HashMap<NodeId, (u64, Vec<Instant>)>,
-    refused: BTreeMap<NodeId, (Refusal, IpAddr, Instant)>,
+    refused: BTreeMap<NodeId, RefusedHost>,
+}
+
+/// The last attempt of a host that was refused.
+#[derive(Debug)]
+struct RefusedHost {
+    why: Refusal,
+    address: IpAddr,
+    at: Instant,
 }
 
 impl Troubles {
@@ -65,7 +73,7 @@ impl Troubles {
 
     pub fn refuse(&mut self, node: NodeId, why: Refusal, address: IpAddr, now: Instant) {
         if self.refused.len() < MAX_REFUSED || self.refused.contains_key(&node) {
-            self.refused.insert(node, (why, address, now));
+            self.refused.insert(node, RefusedHost { why, address, at: now });
         }
     }
 
@@ -74,7 +82,7 @@ impl Troubles {
     }
 
     pub fn prune(&mut self, now: Instant) {
-        self.refused.retain(|_, (.., at)| now < *at + REFUSAL_MEMORY);
+        self.refused.retain(|_, host| now < host.at + REFUSAL_MEMORY);
     }
 
     /// `detour` is the start of the node's session, if that takes one.
@@ -93,8 +101,8 @@ impl Troubles {
     /// For the record of the manager's own node: a refused host may have none.
     pub fn of_refused(&self, now: Instant) -> Vec<Check> {
         let check = |kind: Refusal| {
-            let hosts = self.refused.values().filter(|(why, _, at)| *why == kind && now < *at + REFUSAL_MEMORY);
-            let mut hosts = hosts.map(|(_, address, _)| address);
+            let hosts = self.refused.values().filter(|host| host.why == kind && now < host.at + REFUSAL_MEMORY);
+            let mut hosts = hosts.map(|host| host.address);
             let first = hosts.next()?;
             let others = hosts.count();
             let who = if others == 0 { format!("the host at {first}") } else { format!("{first} and {others} more") };

@@ -79,10 +79,16 @@ pub struct Backlog(Arc<AtomicUsize>);
 /// The dirty keys of one session. The lock is held for updates only and never across an await.
 #[derive(Debug)]
 pub struct DirtyCell {
-    /// With the shortest delay of the keys; `None` without any.
-    dirty: Mutex<(DirtyKeys, Option<Delay>)>,
+    dirty: Mutex<Marked>,
     wake: Notify,
     backlog: Backlog,
+}
+
+#[derive(Debug, Default)]
+struct Marked {
+    keys: DirtyKeys,
+    /// The shortest delay of the keys; `None` if none is dirty.
+    delay: Option<Delay>,
 }
 
 impl Drop for DirtyCell {
@@ -98,7 +104,7 @@ impl DirtyCell {
 
     /// Takes all dirty keys.
     pub fn take(&self) -> DirtyKeys {
-        let (keys, delay) = std::mem::take(&mut *self.lock());
+        let Marked { keys, delay } = std::mem::take(&mut *self.lock());
         self.backlog.0.fetch_sub(delay.is_some().into(), Ordering::Relaxed);
         keys
     }
@@ -109,7 +115,7 @@ impl DirtyCell {
     /// Safe.
     pub async fn wait(&self, last_step: Instant, debounce: Duration) {
         loop {
-            let due = self.lock().1.map(|delay| last_step + debounce * delay.periods(&self.backlog));
+            let due = self.lock().delay.map(|delay| last_step + debounce * delay.periods(&self.backlog));
             match due {
                 None => self.wake.notified().await,
                 Some(due) if Instant::now() < due => tokio::select! {
@@ -123,22 +129,22 @@ impl DirtyCell {
 
     /// Waits until a key is marked with [`Delay::Orders`].
     pub async fn wait_for_orders(&self) {
-        while self.lock().1 != Some(Delay::Orders) {
+        while self.lock().delay != Some(Delay::Orders) {
             self.wake.notified().await;
         }
     }
 
     pub fn mark(&self, delay: Delay, mark: impl FnOnce(&mut DirtyKeys)) {
         let mut dirty = self.lock();
-        mark(&mut dirty.0);
-        if dirty.1.is_none_or(|before| delay < before) {
-            self.backlog.0.fetch_add(dirty.1.replace(delay).is_none().into(), Ordering::Relaxed);
+        mark(&mut dirty.keys);
+        if dirty.delay.is_none_or(|before| delay < before) {
+            self.backlog.0.fetch_add(dirty.delay.replace(delay).is_none().into(), Ordering::Relaxed);
             drop(dirty);
             self.wake.notify_one();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (DirtyKeys, Option<Delay>)> {
+    fn lock(&self) -> MutexGuard<'_, Marked> {
         self.dirty.lock()
     }
 }

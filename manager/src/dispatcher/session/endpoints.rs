@@ -82,7 +82,7 @@ impl SentEndpoints {
             }
             let mut has_changed = false;
             pairs(old.as_deref(), new.map(|new| &**new), &toggled, |old, new| {
-                has_changed |= comparison.endpoint((old, &self.networks), (new, wanted.networks));
+                has_changed |= comparison.endpoint(old, &self.networks, new, wanted.networks);
             });
             if has_changed && let Some(service) = owner {
                 comparison.out.positions.push(position(service));
@@ -118,8 +118,10 @@ impl Comparison<'_> {
     /// concerned.
     fn endpoint(
         &mut self,
-        (old, before): (Version<'_>, &BTreeSet<NetworkId>),
-        (new, now): (Version<'_>, &BTreeSet<NetworkId>),
+        old: Version<'_>,
+        before: &BTreeSet<NetworkId>,
+        new: Version<'_>,
+        now: &BTreeSet<NetworkId>,
     ) -> bool {
         let old = old.filter(|old| old.is_visible(before));
         let new = new.filter(|new| new.is_visible(now));

@@ -129,7 +129,7 @@ impl AgentSession {
         let ended = {
             let read = self.read(&mut *inbound, described, observe, detour);
             let assignments = Box::new(AssignmentSet::new(node.id, &hello.positions));
-            let write = self.write(&mut *outbound, &cell, &mut streams, (node.index, assignments), &recheck);
+            let write = self.write(&mut *outbound, &cell, &mut streams, node.index, assignments, &recheck);
             let describe = self.describe(descriptions, observed, &recheck);
             tokio::select! {
                 // First, so that an ended session does not mark its node ready again.
@@ -352,7 +352,8 @@ impl AgentSession {
         outbound: &mut dyn Outbound,
         cell: &Arc<DirtyCell>,
         streams: &mut mpsc::Receiver<OpenStream>,
-        (index, assignments): (u16, Box<AssignmentSet>),
+        index: u16,
+        assignments: Box<AssignmentSet>,
         recheck: &Notify,
     ) -> Ended {
         let welcome = self.welcome(index);

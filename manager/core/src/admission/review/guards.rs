@@ -62,11 +62,11 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
             )
         },
     ));
-    review.warnings.extend(as_authenticator(spec, (old, new), state));
+    review.warnings.extend(as_authenticator(spec, old, new, state));
 }
 
 /// Returns a warning if the change affects routes whose forward-auth asks this service.
-fn as_authenticator(spec: &ServiceSpec, (old, new): (&[Route], &[Route]), state: &State) -> Option<String> {
+fn as_authenticator(spec: &ServiceSpec, old: &[Route], new: &[Route], state: &State) -> Option<String> {
     let name = &spec.annotations.name;
     state.routes().find_map(|(guarded, of)| {
         let auth = guarded.forward_auth()?;

@@ -303,10 +303,10 @@ fn no_address_leaks_or_is_used_twice_in_a_hundred_thousand_random_changes() {
     while changes < 110_000 {
         let state = world.view();
         let mut groups = Vec::new();
-        let live: Vec<_> = state.attachments_of_containers().filter(|(_, row, _)| !row.is_dead()).collect();
+        let live: Vec<_> = state.attachments_of_containers().filter(|one| !one.row.is_dead()).collect();
         // More containers start than stop until the network is full; then more stop.
         let leaving = if live.len() > 240 { 3 } else { 1 };
-        for (handle, row, _) in live {
+        for crate::store::ContainerAttachment { handle, row, .. } in live {
             if draw(8) < leaving {
                 changes += 2;
                 let task = row.reference(handle);
@@ -347,7 +347,8 @@ fn no_address_leaks_or_is_used_twice_in_a_hundred_thousand_random_changes() {
     }
     // After all containers stop, no address is used. After many start, all are.
     let state = world.view();
-    let rows: Vec<_> = state.attachments_of_containers().map(|(h, row, _)| (row.reference(h), row.version)).collect();
+    let rows: Vec<_> =
+        state.attachments_of_containers().map(|one| (one.row.reference(one.handle), one.row.version)).collect();
     for (task, if_version) in rows {
         world.propose(vec![Group::of(Change::Desire { task, if_version, to: TaskState::Remove })]);
         world.apply(Change::Status { task, state: TaskState::Shutdown, at_ms: 1, exit: None });

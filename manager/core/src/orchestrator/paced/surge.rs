@@ -9,7 +9,7 @@ use skep_proto::model::kube::order::{Order, Pace};
 use super::is_available;
 use super::progress::{self, Stage};
 use crate::orchestrator::irreplaceable::Holds;
-use crate::orchestrator::replicated::{Tended, start_or_hold};
+use crate::orchestrator::replicated::{JudgedSlot, Tended, start_or_hold};
 use crate::orchestrator::slot::Slot;
 use crate::orchestrator::{Creation, Input, Start, update};
 use crate::placement::budget::Kept;
@@ -46,9 +46,9 @@ pub fn plan<'a>(
     for Pod { slot, version, tasks, .. } in pods {
         // A standby for this pod keeps the pod's spec too.
         let input = &Input { stalled_at: Some(version), ..*input };
-        let hold = start_or_hold(input, &mut Holds::new(input, kept), (slot, &tasks), env, plan);
+        let hold = start_or_hold(input, &mut Holds::new(input, kept), slot, &tasks, env, plan);
         let verdict = tasks.judge_keeping(input.state, env.now, kept);
-        tended.add(input, (slot, tasks), (verdict, hold), false, env, plan);
+        tended.add(input, JudgedSlot { number: slot, slot: tasks, verdict, hold, waits: false }, env, plan);
     }
     update::stop_older(input, &tended.occupied, plan);
 }
@@ -84,7 +84,7 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
             new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))).collect();
         old.retain(|pod| {
             let pair = successors.get(&pod.slot).zip(pod.tasks.newest_live());
-            pair.is_some_and(|(next, present)| needs_room_of(input.state, next, present, false))
+            pair.is_some_and(|(next, (handle, present))| needs_room_of(input.state, next, handle, present, false))
         });
         spare = 1;
     }

@@ -41,7 +41,9 @@ impl State {
         &mut self,
         context: &mut Context<'_>,
         task: TaskRef,
-        (state, at_ms, exit): (TaskState, u64, Option<i32>),
+        state: TaskState,
+        at_ms: u64,
+        exit: Option<i32>,
         observed: &Observed<'_>,
     ) {
         let Some(mut row) = self.row(task).copied() else { return };

@@ -10,10 +10,17 @@ use skep_proto::model::{Cluster, ClusterVolume, Document};
 use super::retirement::all_points;
 use crate::store::{Change, Group, State};
 
-/// Returns the repository and the id of each last backup in `target`.
-pub fn in_target(state: &State, target: &str) -> Vec<(String, String)> {
+#[derive(Debug, PartialEq, Eq)]
+pub struct LastBackup {
+    pub repository: String,
+    pub id: String,
+}
+
+/// Returns each last backup in `target`.
+pub fn in_target(state: &State, target: &str) -> Vec<LastBackup> {
     let last = |repository: &str, history: &BackupHistory| {
-        history.last.as_ref().filter(|last| last.target == target).map(|last| (repository.to_owned(), last.id.clone()))
+        let last = history.last.as_ref().filter(|last| last.target == target)?;
+        Some(LastBackup { repository: repository.to_owned(), id: last.id.clone() })
     };
     let of_state = state.cluster().and_then(|cluster| last(STATE_REPOSITORY, &cluster.state_backups.as_ref()?.history));
     let of_volumes =

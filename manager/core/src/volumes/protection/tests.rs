@@ -500,7 +500,8 @@ fn a_backup_that_its_target_lacks_no_longer_counts() {
         Some(SavedBackup { id: "aa".into(), target: "far".into(), ..SavedBackup::default() });
     world.apply(Change::update(&record));
     let state = world.view();
-    assert_eq!(last_backups::in_target(&state, "far"), [("volumes/data".to_owned(), "aa".to_owned())]);
+    let last = last_backups::LastBackup { repository: "volumes/data".into(), id: "aa".into() };
+    assert_eq!(last_backups::in_target(&state, "far"), [last]);
     assert!(last_backups::in_target(&state, "near").is_empty());
     assert!(last_backups::forget(&state, &["bb".to_owned()].into()).is_none());
     world.propose(vec![last_backups::forget(&state, &["aa".to_owned()].into()).unwrap()]);

@@ -68,7 +68,7 @@ impl Need {
 
     /// The nodes that have the image for one that needs it; `None` if it is to ask the registry.
     async fn find(&self, node: usize) -> Option<Vec<NodeId>> {
-        let found = self.finder.find(&self.nodes, &self.state, "web@sha256:1", (self.ids[node], true)).await;
+        let found = self.finder.find(&self.nodes, &self.state, "web@sha256:1", self.ids[node], true).await;
         found.map(|found| found.holders)
     }
 }
@@ -155,6 +155,6 @@ async fn in_a_large_cluster_all_nodes_are_asked_only_for_an_image_without_a_dige
     let need = Need::of_architectures(&["amd64"; FULL_MESH + 1]);
     need.nodes.set(need.ids[1], Answer::Has);
     assert_eq!(need.find(0).await, None);
-    let built = need.finder.find(&need.nodes, &need.state, "web", (need.ids[0], true)).await;
+    let built = need.finder.find(&need.nodes, &need.state, "web", need.ids[0], true).await;
     assert_eq!(built.map(|found| found.holders), Some(vec![need.ids[1]]));
 }

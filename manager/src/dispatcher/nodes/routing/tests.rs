@@ -89,7 +89,7 @@ fn a_node_whose_session_ended_is_waited_for_until_it_is_back_or_lost() {
 #[test]
 fn a_subscription_ends_when_the_node_has_applied_its_end() {
     let mut routing = routed_by(&[B]);
-    routing.subscribe(B, (&[], &TOPIC), Vec::new());
+    routing.subscribe(B, &[], &TOPIC, Vec::new());
     routing.send(B);
     assert_eq!(routing.subscribers(TOPIC[0]).len(), 1);
     routing.acknowledge(B, 2);
@@ -102,7 +102,7 @@ fn routes_from_an_earlier_leader_hold_until_the_first_set_is_applied() {
     let mut routing = Routing::new([A.0, B.0].into());
     assert!(routing.must_wait());
     routing.begin(A.0, A.1);
-    assert_eq!(routing.subscribe(A, (&TOPIC, &[]), vec![T]), []);
+    assert_eq!(routing.subscribe(A, &TOPIC, &[], vec![T]), []);
     routing.send(A);
     assert_eq!(routing.forget(B.0), []);
     assert_eq!(routing.acknowledge(A, 1), RELEASED);
@@ -110,7 +110,7 @@ fn routes_from_an_earlier_leader_hold_until_the_first_set_is_applied() {
     let mut routing = Routing::new([B.0].into());
     assert!(routing.must_wait());
     routing.begin(B.0, B.1);
-    assert_eq!(routing.subscribe(B, (&[], &[]), Vec::new()), RELEASED, "it does not route to the task");
+    assert_eq!(routing.subscribe(B, &[], &[], Vec::new()), RELEASED, "it does not route to the task");
 }
 
 #[test]
