@@ -115,8 +115,8 @@ pub struct Overview {
     pub crowded: Vec<CrowdedMember>,
     /// By the name of the stack.
     pub exposures: Vec<Exposure>,
-    /// The stacks whose last restore has failed, each with the time and the error.
-    pub failed_restores: Vec<(String, Timestamp, String)>,
+    /// The stacks whose last restore has failed.
+    pub failed_restores: Vec<FailedRestore>,
     pub state_backups: Option<StateBackups>,
     /// By name, with the node of a folder.
     pub backup_targets: BTreeMap<String, Option<NodeId>>,
@@ -161,6 +161,13 @@ pub struct NodeOverview {
     pub reserved: (i64, i64),
     /// The number of live tasks on it.
     pub tasks: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedRestore {
+    pub stack: String,
+    pub at: Timestamp,
+    pub error: String,
 }
 
 #[derive(Debug, Clone)]
@@ -316,7 +323,7 @@ impl Overview {
         for service in &services {
             let live = service.slots.iter().filter(|slot| slot.is_live);
             live.filter_map(|slot| slot.node).for_each(|node| nodes[node].tasks += 1);
-            for (node, nano_cpus, memory) in &service.tasks.reserved {
+            for tasks::Reservation { node, nano_cpus, memory } in &service.tasks.reserved {
                 let Some(node) = positions.get(node).map(|position| &mut nodes[*position]) else { continue };
                 node.reserved = (node.reserved.0 + nano_cpus, node.reserved.1 + memory);
             }
@@ -423,10 +430,10 @@ fn read_services(
         let known = known.get(&service.id).filter(|known| known.tasks.is_current(state, service.id));
         let tasks =
             known.map_or_else(|| Arc::new(Tasks::read(state, service.id, audience)), |known| known.tasks.clone());
-        let is_settled = made_at.is_some_and(|made_at| slots::is_settled(&tasks, made_at));
+        let is_settled = made_at.is_some_and(|(now, ahead)| slots::is_settled(&tasks, now, ahead));
         let slots = match known.filter(|known| is_settled && known.counts == counts) {
             Some(known) => known.slots.clone(),
-            None => slots::of_service(&tasks, positions, counts.desired > 0, (state.now(), state.ahead())).into(),
+            None => slots::of_service(&tasks, positions, counts.desired > 0, state.now(), state.ahead()).into(),
         };
         let held = state.held_members(service.id);
         ServiceOverview { counts, tasks, held, condition: condition(&service, counts, &slots), slots, service }

@@ -17,8 +17,13 @@ struct Level {
     dir: Option<Dir>,
     /// Its name in the directory above.
     name: Vec<u8>,
-    /// Device and inode.
-    id: (u64, u64),
+    id: DirectoryId,
+}
+
+#[derive(PartialEq, Eq)]
+struct DirectoryId {
+    device: u64,
+    inode: u64,
 }
 
 /// Removes a directory and everything below it, without following links.
@@ -96,10 +101,10 @@ impl Level {
     }
 }
 
-fn open(parent: impl AsFd, name: &[u8]) -> rustix::io::Result<(Dir, (u64, u64))> {
+fn open(parent: impl AsFd, name: &[u8]) -> rustix::io::Result<(Dir, DirectoryId)> {
     let fd: OwnedFd = openat(parent, name, DIRECTORY, Mode::empty())?;
     let stat = fstat(&fd)?;
-    Ok((Dir::new(fd)?, (stat.st_dev, stat.st_ino)))
+    Ok((Dir::new(fd)?, DirectoryId { device: stat.st_dev, inode: stat.st_ino }))
 }
 
 #[cfg(test)]

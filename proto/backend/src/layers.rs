@@ -6,9 +6,17 @@ use skep_proto::model::engine::Image;
 
 use crate::{Engine, EngineError};
 
-/// Size in bytes and number of images of each layer, by diffID.
+/// The layers by diffID.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Layers(BTreeMap<String, (u64, usize)>);
+pub struct Layers(BTreeMap<String, Layer>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Layer {
+    /// In bytes.
+    size: u64,
+    /// The number of images that have it.
+    images: usize,
+}
 
 impl Layers {
     /// The layers of all images of a node.
@@ -28,25 +36,25 @@ impl Layers {
     fn add(&mut self, image: &Image, sizes: &[u64]) {
         let own: BTreeSet<_> = image.layers.iter().zip(sizes).collect();
         for (layer, size) in own {
-            self.0.entry(layer.clone()).or_insert((*size, 0)).1 += 1;
+            self.0.entry(layer.clone()).or_insert(Layer { size: *size, images: 0 }).images += 1;
         }
     }
 
     /// Bytes on disk.
     pub fn total(&self) -> u64 {
-        self.0.values().map(|(size, _)| size).sum()
+        self.0.values().map(|layer| layer.size).sum()
     }
 
     /// Bytes of an image that other images have, too.
     pub fn shared_size(&self, image: &Image) -> i64 {
         let layers = image.layers.iter().filter_map(|layer| self.0.get(layer));
-        let shared: u64 = layers.filter(|(_, images)| *images > 1).map(|(size, _)| size).sum();
+        let shared: u64 = layers.filter(|layer| layer.images > 1).map(|layer| layer.size).sum();
         i64::try_from(shared).unwrap_or(i64::MAX)
     }
 
     /// Bytes of the layers that are not in `after`.
     pub fn freed(&self, after: &Self) -> u64 {
-        self.0.iter().filter(|(layer, _)| !after.0.contains_key(*layer)).map(|(_, (size, _))| size).sum()
+        self.0.iter().filter(|(id, _)| !after.0.contains_key(*id)).map(|(_, layer)| layer.size).sum()
     }
 }
 

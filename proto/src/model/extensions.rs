@@ -28,8 +28,7 @@ pub struct Extensions<'a> {
     /// All ports, if one has an address.
     ports: &'a [PortConfig],
     redirects: &'a [PortRedirect],
-    /// The name and the settings of the first container, and the other containers.
-    pod: Option<(&'a str, &'a PodContainer, &'a [ContainerSpec])>,
+    pod: Option<PodExtensions<'a>>,
     host_options: Option<&'a HostOptions>,
     privileged: bool,
     devices: &'a [DeviceMapping],
@@ -37,13 +36,29 @@ pub struct Extensions<'a> {
 }
 
 #[derive(Debug)]
+struct PodExtensions<'a> {
+    /// The name and the settings of the first container.
+    name: &'a str,
+    settings: &'a PodContainer,
+    others: &'a [ContainerSpec],
+}
+
+#[derive(Debug)]
 struct VolumeExtensions<'a> {
-    /// Source and target, by which the mount is recognised.
-    mount: (&'a String, &'a String),
+    /// The mount is recognised by its source and target.
+    source: &'a str,
+    target: &'a str,
     subpath: &'a str,
-    /// `scratch`, `pinned` and `gid`.
-    of_pod: (bool, bool, Option<u32>),
+    of_pod: PodVolume,
     files: Option<&'a SentFiles>,
+}
+
+/// The options that only volumes of pods have.
+#[derive(Debug, Default)]
+struct PodVolume {
+    scratch: bool,
+    pinned: bool,
+    gid: Option<u32>,
 }
 
 impl<'a> Extensions<'a> {
@@ -81,7 +96,7 @@ all.redirects = redirects;
             all.privileged = *privileged;
 all.devices = devices;
         }
-        all.pod = pod.as_ref().map(|pod| (name.as_str(), pod, others));
+        all.pod = pod.as_ref().map(|settings| PodExtensions { name, settings, others });
         all.host_options = host_options.as_deref();
         all.volumes = mounts.iter().filter_map(VolumeExtensions::of).collect();
         all
@@ -100,7 +115,7 @@ all.devices = devices;
         self.volumes.iter_mut().for_each(|volume| volume.of_pod = Default::default());
         let pod = self
             .pod
-            .filter(|(name, pod, others)| name.is_empty() && others.is_empty() && **pod == PodContainer::default());
+            .filter(|pod| pod.name.is_empty() && pod.others.is_empty() && *pod.settings == PodContainer::default());
         Self { storage: self.storage, order: self.order, volumes: self.volumes, pod, ..Self::default() }
     }
 
@@ -123,7 +138,9 @@ all.devices = devices;
         let knows_pods = !matches!(&spec.task.containers[..], [only] if only.pod.is_none());
         let Some(first) = spec.task.containers.first_mut() else { return };
         for mount in first.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Volume) {
-            if let Some(volume) = volumes.iter().find(|volume| volume.mount == (&mount.source, &mount.target)) {
+            if let Some(volume) =
+                volumes.iter().find(|volume| volume.source == mount.source && volume.target == mount.target)
+            {
                 volume.restore(mount, knows_pods, spec.storage.is_some());
             }
         }
@@ -136,7 +153,7 @@ all.devices = devices;
             own.privileged = privileged;
             own.devices = devices.to_vec();
         }
-        if !knows_pods && let Some((name, settings, others)) = pod {
+        if !knows_pods && let Some(PodExtensions { name, settings, others }) = pod {
             first.name = name.to_owned();
             first.pod = Some(settings.clone());
             spec.task.containers.extend_from_slice(others);
@@ -183,13 +200,16 @@ impl<'a> VolumeExtensions<'a> {
         let Mount { source, target, volume, kind: _, read_only: _, consistency: _, bind: _, tmpfs: _ } = mount;
         let VolumeOptions { scratch, pinned, gid, files, subpath, no_copy: _, labels: _, driver: _ } =
             volume.as_ref()?;
-        Some(Self { mount: (source, target), subpath, of_pod: (*scratch, *pinned, *gid), files: files.as_deref() })
+        let of_pod = PodVolume { scratch: *scratch, pinned: *pinned, gid: *gid };
+        Some(Self { source, target, subpath, of_pod, files: files.as_deref() })
     }
 
     fn restore(&self, mount: &mut Mount, knows_pods: bool, knows_storage: bool) {
         let mut own = mount.volume.clone().unwrap_or_default();
         if !knows_pods && (own.scratch, own.pinned, own.gid) == (false, false, None) {
-            (own.scratch, own.pinned, own.gid) = self.of_pod;
+            own.scratch = self.of_pod.scratch;
+            own.pinned = self.of_pod.pinned;
+            own.gid = self.of_pod.gid;
         }
         // A copy of sent files has no name, and is never writable.
         if !knows_storage

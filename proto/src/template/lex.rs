@@ -55,7 +55,7 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
             at = text.len() - close.len() + 2;
             continue;
         }
-        let (tokens, end, trims_after) = tokens(text, open, start)?;
+        let ActionTokens { tokens, end, trims_after } = tokens(text, open, start)?;
         pieces.push(Piece::Action(open, tokens));
         at = end;
         trim = trims_after;
@@ -72,9 +72,16 @@ fn push_text(pieces: &mut Vec<Piece>, text: &str, trim_start: bool, trim_end: bo
     }
 }
 
-/// Reads the tokens from `at` to the closing delimiter. Returns them, the offset after the delimiter, and whether it
-/// trims.
-fn tokens(text: &str, open: usize, mut at: usize) -> Result<(Vec<Token>, usize, bool), TemplateError> {
+struct ActionTokens {
+    tokens: Vec<Token>,
+    /// The offset after the closing delimiter.
+    end: usize,
+    /// The closing delimiter trims the space after it.
+    trims_after: bool,
+}
+
+/// Reads the tokens from `at` to the closing delimiter.
+fn tokens(text: &str, open: usize, mut at: usize) -> Result<ActionTokens, TemplateError> {
     let mut tokens = Vec::new();
     loop {
         let rest = &text[at..];
@@ -82,10 +89,10 @@ fn tokens(text: &str, open: usize, mut at: usize) -> Result<(Vec<Token>, usize, 
         let rest = &rest[space..];
         at += space;
         if rest.starts_with("}}") {
-            return Ok((tokens, at + 2, false));
+            return Ok(ActionTokens { tokens, end: at + 2, trims_after: false });
         }
         if space > 0 && rest.starts_with("-}}") {
-            return Ok((tokens, at + 3, true));
+            return Ok(ActionTokens { tokens, end: at + 3, trims_after: true });
         }
         let Some(first) = rest.chars().next() else {
             return Err(TemplateError::new(open, "an action that is not closed by }}"));

@@ -12,10 +12,11 @@ pub(super) async fn find(backend: &Backend, state: &dyn ClusterState, overview: 
     // The old tasks of an update may listen on another port.
     let settled = overview.services.iter().filter(|one| !one.is_updating() && !one.is_paused());
     let settled: Vec<_> = settled.map(|one| one.service.clone()).into_iter().collect();
-    dead_routes(backend, state, settled).await.into_iter().map(finding).map(Finding::printable).collect()
+    let dead = dead_routes(backend, state, settled).await;
+    dead.into_iter().map(|(service, route)| finding(service, route)).map(Finding::printable).collect()
 }
 
-fn finding((service, route): (String, DeadRoute)) -> Finding {
+fn finding(service: String, route: DeadRoute) -> Finding {
     Finding {
         // A listener on a single address is not seen, so the route may still work.
         outcome: Outcome::Warning,

@@ -16,7 +16,7 @@ use skep_proto::model::stack::storage::Storage;
 use skep_proto::model::{ClusterVolume, Document, Timestamp};
 
 use super::about_volume;
-use crate::overview::{NodeOverview, Overview, ServiceOverview};
+use crate::overview::{FailedRestore, NodeOverview, Overview, ServiceOverview};
 
 /// Names in a sentence.
 const NAMED: usize = 8;
@@ -33,8 +33,8 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
         }?;
         Some(Finding { outcome: Outcome::Warning, topic: format!("stack-{stack}:copies"), since, ..finding })
     });
-    let restores = overview.failed_restores.iter().filter(|(_, at, _)| overview.now.since(*at) < FAILURE_SHOWN).map(
-        |(stack, at, error)| Finding {
+    let restores = overview.failed_restores.iter().filter(|failed| overview.now.since(failed.at) < FAILURE_SHOWN).map(
+        |FailedRestore { stack, at, error }| Finding {
             outcome: Outcome::Warning,
             topic: format!("stack-{stack}:restore"),
             problem: format!("The restore of the stack {stack} has failed: {error}"),
@@ -48,10 +48,10 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores).chain(empty_starts).chain(waiting)
 }
 
-pub fn failed_restores(state: &dyn ClusterState) -> Vec<(String, Timestamp, String)> {
+pub fn failed_restores(state: &dyn ClusterState) -> Vec<FailedRestore> {
     let failed = |document: Arc<Document>| {
         let job = document.read::<Points>().ok()?.job.filter(|job| matches!(job.work, Work::Restore(_)))?;
-        Some((document.namespace().to_owned(), document.meta.updated_at, job.error?))
+        Some(FailedRestore { stack: document.namespace().to_owned(), at: document.meta.updated_at, error: job.error? })
     };
     state.documents(&Kind::Points.prefix()).into_iter().filter_map(failed).collect()
 }

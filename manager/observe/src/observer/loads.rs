@@ -37,6 +37,13 @@ impl Loads {
 #[derive(Default)]
 pub struct LoadReader(Arc<Mutex<State>>);
 
+struct Answer {
+    node: NodeId,
+    /// The report has the node's whole history, and not only its newest points.
+    is_whole: bool,
+    report: LoadReport,
+}
+
 #[derive(Default)]
 struct State {
     latest: Arc<Loads>,
@@ -98,7 +105,7 @@ impl LoadReader {
             let mut answers = futures_util::stream::iter(asking).buffer_unordered(PARALLEL);
             let mut reports = Vec::new();
             while let Some((id, is_whole, report)) = answers.next().await {
-                reports.extend(report.map(|report| (id, is_whole, report)));
+                reports.extend(report.map(|report| Answer { node: id, is_whole, report }));
             }
             let mut state = lock(&state);
             state.add(reports);
@@ -120,9 +127,9 @@ impl State {
         }
     }
 
-    fn add(&mut self, reports: Vec<(NodeId, bool, LoadReport)>) {
+    fn add(&mut self, answers: Vec<Answer>) {
         let loads = Arc::make_mut(&mut self.latest);
-        for (id, is_whole, report) in reports {
+        for Answer { node: id, is_whole, report } in answers {
             let points = Arc::make_mut(loads.nodes.entry(id).or_default());
             if is_whole {
                 points.clear();
@@ -189,8 +196,8 @@ mod tests {
     fn reports_extend_the_hour_and_replace_containers() {
         let mut state = State::default();
         let id = NodeId(1);
-        state.add(vec![(id, true, report(&[1, 2], &["a", "b"]))]);
-        state.add(vec![(id, false, report(&[3], &["b"]))]);
+        state.add(vec![Answer { node: id, is_whole: true, report: report(&[1, 2], &["a", "b"]) }]);
+        state.add(vec![Answer { node: id, is_whole: false, report: report(&[3], &["b"]) }]);
         assert_eq!(state.latest.of_node(id).iter().map(|p| p.cpu).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(state.latest.containers.keys().collect::<Vec<_>>(), ["b"]);
         state.forget_others(&[]);

@@ -48,7 +48,7 @@ fn fails_in_place(task: &Task, now: Timestamp, ahead: Duration) -> bool {
 }
 
 /// Whether the slots of these tasks stay as they are at `now`.
-pub fn is_settled(tasks: &Tasks, (now, ahead): (Timestamp, Duration)) -> bool {
+pub fn is_settled(tasks: &Tasks, now: Timestamp, ahead: Duration) -> bool {
     tasks.last_failure.is_none_or(|at| now.since(at.after(ahead)) >= RECENT)
 }
 
@@ -58,7 +58,8 @@ pub fn of_service(
     tasks: &Tasks,
     nodes: &HashMap<NodeId, usize>,
     wanted: bool,
-    (now, ahead): (Timestamp, Duration),
+    now: Timestamp,
+    ahead: Duration,
 ) -> Vec<Slot> {
     let mut slots = Vec::new();
     let mut at = 0;

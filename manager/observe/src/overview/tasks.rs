@@ -9,6 +9,15 @@ use skep_proto::model::{NodeId, ServiceId, Task, TaskState, Timestamp};
 
 use super::{Audience, Condition, is_live, place_of};
 
+/// What a live task has reserved on its node.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    pub node: NodeId,
+    pub nano_cpus: i64,
+    /// In bytes.
+    pub memory: i64,
+}
+
 /// By slot and age, those that have ended included.
 #[derive(Debug, Default)]
 pub struct Tasks {
@@ -16,8 +25,7 @@ pub struct Tasks {
     revision: Option<TasksRevision>,
     /// The number of live tasks in each state.
     pub live: BTreeMap<TaskState, u64>,
-    /// Nano-CPUs and bytes that each live task with a reservation has on its node.
-    pub(super) reserved: Vec<(NodeId, i64, i64)>,
+    pub(super) reserved: Vec<Reservation>,
     pub(super) last_failure: Option<Timestamp>,
 }
 
@@ -31,8 +39,11 @@ impl Tasks {
         all.sort_by_key(|task| (place_of(task), task.meta.created_at, task.id));
         for task in all.iter().filter(|task| is_live(task)) {
             *tasks.live.entry(task.status.state).or_default() += 1;
-            let reserved = task.node.zip(task.spec.resources.reservations.as_ref());
-            tasks.reserved.extend(reserved.map(|(node, reserved)| (node, reserved.nano_cpus, reserved.memory)));
+            if let Some(node) = task.node
+                && let Some(reserved) = &task.spec.resources.reservations
+            {
+                tasks.reserved.push(Reservation { node, nano_cpus: reserved.nano_cpus, memory: reserved.memory });
+            }
         }
         let failed = all.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing);
         let crashes = all.iter().filter_map(|task| Some(task.in_place()?.last_crash()?.finished_at));

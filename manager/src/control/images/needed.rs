@@ -17,10 +17,17 @@ use crate::store::State;
 /// The ids and versions of configs and releases.
 type Sources = Vec<(u128, Version)>;
 
+/// The keys of the images of revisions, with the objects that they were read from.
+#[derive(Default)]
+struct RevisionImages {
+    sources: Sources,
+    keys: BTreeSet<String>,
+}
+
 pub struct NeededImages {
     planners: Vec<Arc<dyn StackPlanner>>,
-    /// The keys of the revisions, with the objects that they were read from. Every node asks, and reading is slow.
-    of_revisions: Mutex<(Sources, BTreeSet<String>)>,
+    /// Every node asks, and reading is slow.
+    of_revisions: Mutex<RevisionImages>,
 }
 
 impl NeededImages {
@@ -46,12 +53,12 @@ impl NeededImages {
         let releases = state.documents().named_with_prefix(&prefix).map(|one| (one.id.0, one.meta.version));
         let sources: Vec<_> = configs.chain(releases).collect();
         let mut known = self.of_revisions.lock();
-        if known.0 != sources {
+        if known.sources != sources {
             let view = View(state);
             let images: BTreeSet<_> = self.planners.iter().flat_map(|planner| planner.kept_images(&view)).collect();
-            *known = (sources, images.iter().map(|image| key(image)).collect());
+            *known = RevisionImages { sources, keys: images.iter().map(|image| key(image)).collect() };
         }
-        asked.retain(|key| of_services.contains(key) || repositories.contains(key) || known.1.contains(key));
+        asked.retain(|key| of_services.contains(key) || repositories.contains(key) || known.keys.contains(key));
         asked
     }
 }

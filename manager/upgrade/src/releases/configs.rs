@@ -105,7 +105,7 @@ impl Parts {
 
     fn is_whole(&self) -> bool {
         let last = self.0.last().and_then(|last| position(last));
-        last.is_some_and(|(_, total)| total == self.numbered().count())
+        last.is_some_and(|position| position.total == self.numbered().count())
     }
 
     fn numbered(&self) -> impl Iterator<Item = &Arc<Config>> {
@@ -166,10 +166,16 @@ fn is_mounted(state: &dyn ClusterState, config: &Config) -> bool {
     state.trial().execute(Step::RemoveConfig(config.id)).is_err()
 }
 
-/// Its position, and the number of parts.
-fn position(config: &Config) -> Option<(usize, usize)> {
-    let (position, total) = config.spec.annotations.labels.get(PART_LABEL)?.split_once('/')?;
-    position.parse().ok().zip(total.parse().ok())
+/// Which of several parts a config is. Parts are ordered by their numbers.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PartPosition {
+    number: usize,
+    total: usize,
+}
+
+fn position(config: &Config) -> Option<PartPosition> {
+    let (number, total) = config.spec.annotations.labels.get(PART_LABEL)?.split_once('/')?;
+    Some(PartPosition { number: number.parse().ok()?, total: total.parse().ok()? })
 }
 
 fn mark_name(config: &Config) -> String {

@@ -30,6 +30,7 @@ pub use extract::extract;
 #[cfg(target_os = "linux")]
 pub use layer::{Unpacked, unpack_layer, unpack_plain};
 pub use own::extract_own;
+pub use sparse::Piece;
 pub use tarstream::{Entry, Kind, TarStream};
 
 /// Prefix of a whiteout's name (OCI image-spec, layer, "Whiteouts").

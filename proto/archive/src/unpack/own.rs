@@ -79,9 +79,9 @@ fn replace_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Resu
 fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     if let Kind::Sparse(pieces) = &entry.kind {
-        for (offset, length) in pieces {
-            file.seek(SeekFrom::Start(*offset))?;
-            io::copy(&mut content.take(*length), &mut file)?;
+        for piece in pieces {
+            file.seek(SeekFrom::Start(piece.offset))?;
+            io::copy(&mut content.take(piece.length), &mut file)?;
         }
         file.set_len(entry.size)?;
     } else {

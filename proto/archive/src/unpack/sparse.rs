@@ -3,11 +3,18 @@
 /// Limit on the data segments of a file.
 pub const MAX_PIECES: usize = 65_536;
 
-/// The data segments of a sparse file as (offset, length), stored one after another in the stream.
+/// A data segment of a sparse file, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Piece {
+    pub offset: u64,
+    pub length: u64,
+}
+
+/// The data segments of a sparse file, stored one after another in the stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Map {
     /// In ascending order.
-    pub pieces: Vec<(u64, u64)>,
+    pub pieces: Vec<Piece>,
     /// Size of the file with its holes, in bytes.
     pub size: u64,
 }
@@ -17,13 +24,13 @@ impl Map {
     ///
     /// # Errors
     /// Why the map is invalid.
-    pub fn new(pieces: Vec<(u64, u64)>, size: u64, stored: u64) -> Result<Self, &'static str> {
+    pub fn new(pieces: Vec<Piece>, size: u64, stored: u64) -> Result<Self, &'static str> {
         let mut end = 0u64;
         let mut sum = 0u64;
         if pieces.len() > MAX_PIECES {
             return Err("the map of a sparse file is too long");
         }
-        for (offset, length) in &pieces {
+        for Piece { offset, length } in &pieces {
             if *offset < end {
                 return Err("a sparse file's map is out of order");
             }
@@ -109,7 +116,9 @@ mod tests {
 
     #[test]
     fn a_map_must_match_the_file_and_its_content() {
-        let map = |pieces: &[(u64, u64)]| Map::new(pieces.to_vec(), 100, 30);
+        let map = |pieces: &[(u64, u64)]| {
+            Map::new(pieces.iter().map(|&(offset, length)| Piece { offset, length }).collect(), 100, 30)
+        };
         assert_eq!(map(&[(0, 10), (50, 20), (100, 0)]).unwrap().size, 100);
         for wrong in [&[(50, 20), (0, 10)][..], &[(90, 30)], &[(0, 10)], &[(u64::MAX, 30)]] {
             assert!(map(wrong).is_err(), "{wrong:?}");

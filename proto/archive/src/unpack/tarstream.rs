@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::ArchiveError;
-use super::sparse::{Lines, MAX_PIECES, Map, Records};
+use super::sparse::{Lines, MAX_PIECES, Map, Piece, Records};
 
 const BLOCK: usize = 512;
 /// Number fields of a header block (POSIX, ustar). Some writers leave unused ones blank, which means 0.
@@ -25,8 +25,8 @@ const MAX_EXTENSION: u64 = 1 << 20;
 pub enum Kind {
     /// The content follows in the stream.
     File,
-    /// A sparse file: (offset, length) of its data segments, stored one after another in the stream.
-    Sparse(Vec<(u64, u64)>),
+    /// A sparse file: its data segments, stored one after another in the stream.
+    Sparse(Vec<Piece>),
     Directory,
     /// A symbolic link to `Entry::link`.
     Symlink,
@@ -268,7 +268,8 @@ impl<R: Read> TarStream<R> {
     /// `, where LENGTH includes itself.
     fn read_pax(&self, mut records: &[u8], into: &mut Extensions) -> Result<(), ArchiveError> {
         while !records.is_empty() {
-            let (key, value, rest) = split_pax(records).ok_or_else(|| self.broken(&"a PAX record is malformed"))?;
+            let PaxRecord { key, value, rest } =
+                split_pax(records).ok_or_else(|| self.broken(&"a PAX record is malformed"))?;
             records = rest;
             let number = || std::str::from_utf8(value).ok().and_then(|v| v.parse::<u64>().ok());
             let id = || {
@@ -315,9 +316,9 @@ impl<R: Read> TarStream<R> {
         let size = gnu.real_size().map_err(|e| self.broken(&e))?;
         let mut pieces = Vec::new();
         let mut add = |list: &[GnuSparseHeader]| {
-            let pairs =
-                list.iter().filter(|p| !p.is_empty()).map(|piece| Some((piece.offset().ok()?, piece.length().ok()?)));
-            pieces.extend(pairs.collect::<Option<Vec<_>>>()?);
+            let read =
+                |piece: &GnuSparseHeader| Some(Piece { offset: piece.offset().ok()?, length: piece.length().ok()? });
+            pieces.extend(list.iter().filter(|p| !p.is_empty()).map(read).collect::<Option<Vec<_>>>()?);
             (pieces.len() <= MAX_PIECES).then_some(())
         };
         let malformed = "a sparse file's map is malformed or too long";
@@ -347,7 +348,7 @@ impl<R: Read> TarStream<R> {
                 }
             };
         }
-        let pieces = records.numbers.as_chunks().0.iter().map(|&[offset, length]| (offset, length)).collect();
+        let pieces = records.numbers.as_chunks().0.iter().map(|&[offset, length]| Piece { offset, length }).collect();
         Map::new(pieces, records.size, *size).map_err(|e| self.broken(&e))
     }
 
@@ -390,13 +391,21 @@ fn trim_nul(mut text: Vec<u8>) -> Vec<u8> {
     text
 }
 
-/// Splits off the first record; returns key, value and the remaining records.
-fn split_pax(records: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+#[derive(Debug, PartialEq, Eq)]
+struct PaxRecord<'a> {
+    key: &'a [u8],
+    value: &'a [u8],
+    /// The records after this one.
+    rest: &'a [u8],
+}
+
+/// Splits off the first record.
+fn split_pax(records: &[u8]) -> Option<PaxRecord<'_>> {
     let space = records.iter().position(|b| *b == b' ')?;
     let length: usize = std::str::from_utf8(&records[..space]).ok()?.parse().ok()?;
     let record = records.get(space + 1..length)?.strip_suffix(b"\n")?;
     let equals = record.iter().position(|b| *b == b'=')?;
-    Some((&record[..equals], &record[equals + 1..], &records[length..]))
+    Some(PaxRecord { key: &record[..equals], value: &record[equals + 1..], rest: &records[length..] })
 }
 
 /// Parses seconds since the Unix epoch with an optional fraction.
@@ -430,7 +439,7 @@ mod tests {
 
     #[test]
     fn pax_records_are_split_by_their_length() {
-        assert_eq!(split_pax(b"8 a=b c\n6 d=e\n"), Some((&b"a"[..], &b"b c"[..], &b"6 d=e\n"[..])));
+        assert_eq!(split_pax(b"8 a=b c\n6 d=e\n"), Some(PaxRecord { key: b"a", value: b"b c", rest: b"6 d=e\n" }));
         assert_eq!(split_pax(b"99 a=b\n"), None);
         assert_eq!(split_pax(b"2 a=b\n"), None);
     }

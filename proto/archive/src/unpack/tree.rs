@@ -15,7 +15,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::tarstream::{Entry, Kind, TarStream};
-use super::{ArchiveError, shown};
+use super::{ArchiveError, Piece, shown};
 use crate::remove::remove_tree_at;
 use crate::write_behind;
 
@@ -108,12 +108,12 @@ impl Tree {
         &mut self,
         path: &Components<'_>,
         entry: &Entry,
-        pieces: &[(u64, u64)],
+        pieces: &[Piece],
         content: &mut TarStream<R>,
     ) -> Result<(), ArchiveError> {
         let file = self.create_file(path, entry)?;
         fs::ftruncate(&file, entry.size).map_err(|e| failed(&entry.path, e))?;
-        for (offset, length) in pieces {
+        for Piece { offset, length } in pieces {
             let mut at = *offset;
             let mut left = *length;
             while left > 0 {

@@ -27,6 +27,14 @@ pub const MAX_CHANGES: usize = 10_000;
 #[derive(Debug, Clone)]
 pub struct ChangeFiles(pub PathBuf);
 
+/// The file of one day.
+struct DayFile {
+    /// Days since the Unix epoch.
+    day: u64,
+    /// In bytes.
+    size: u64,
+}
+
 /// Selects changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeQuery {
@@ -72,7 +80,7 @@ impl ChangeFiles {
             None => String::new(),
         };
         let mut found = VecDeque::<Event>::new();
-        for (day, _) in self.days()? {
+        for DayFile { day, .. } in self.days()? {
             if !(query.since.0 / DAY_MS..=query.until.0 / DAY_MS).contains(&day) {
                 continue;
             }
@@ -97,7 +105,7 @@ impl ChangeFiles {
 
     fn expire(&self, today: u64) -> io::Result<()> {
         let mut bytes = 0;
-        for (day, size) in self.days()?.into_iter().rev() {
+        for DayFile { day, size } in self.days()?.into_iter().rev() {
             bytes += size;
             if day.saturating_add(DAYS) < today || bytes > MAX_BYTES {
                 fs::remove_file(self.0.join(day.to_string()))?;
@@ -106,15 +114,17 @@ impl ChangeFiles {
         Ok(())
     }
 
-    /// With their bytes, oldest first.
-    fn days(&self) -> io::Result<Vec<(u64, u64)>> {
+    /// Oldest first.
+    fn days(&self) -> io::Result<Vec<DayFile>> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let day = |entry: fs::DirEntry| Some((entry.file_name().to_str()?.parse().ok()?, entry.metadata().ok()?.len()));
-        let mut days: Vec<(u64, u64)> = entries.flatten().filter_map(day).collect();
-        days.sort_unstable();
+        let file = |entry: fs::DirEntry| {
+            Some(DayFile { day: entry.file_name().to_str()?.parse().ok()?, size: entry.metadata().ok()?.len() })
+        };
+        let mut days: Vec<DayFile> = entries.flatten().filter_map(file).collect();
+        days.sort_unstable_by_key(|file| (file.day, file.size));
         Ok(days)
     }
 }

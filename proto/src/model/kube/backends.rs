@@ -61,8 +61,9 @@ pub struct Resolved {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Pod {
     task: TaskId,
-    /// A position in the namespace's workloads, and the version of the task's spec.
-    template: (usize, u64),
+    /// A position in the namespace's workloads.
+    workload: usize,
+    spec_version: u64,
     /// Empty if it has none of its own.
     pub hostname: String,
     /// Only for a member of a StatefulSet, and a pod that was labelled; the others have those of their template.
@@ -111,7 +112,7 @@ impl Resolved {
         let mut pods = BTreeMap::new();
         for (position, workload) in spec.workloads.iter().enumerate() {
             let tasks = tasks_of(&workload.service).into_iter();
-            let mut own: Vec<_> = tasks.map(|task| Pod::new(task, (position, workload), network)).into_iter().collect();
+            let mut own: Vec<_> = tasks.map(|task| Pod::new(task, position, workload, network)).into_iter().collect();
             if workload.has_members {
                 mark_displaced(&mut own);
             }
@@ -133,8 +134,8 @@ impl Resolved {
     }
 
     pub fn workload(&self, pod: &Pod) -> &Workload {
-        let workload = &self.spec.workloads[pod.template.0];
-        workload.earlier.get(&pod.template.1).unwrap_or(workload)
+        let workload = &self.spec.workloads[pod.workload];
+        workload.earlier.get(&pod.spec_version).unwrap_or(workload)
     }
 
     pub fn labels<'a>(&'a self, pod: &'a Pod) -> &'a Labels {
@@ -204,7 +205,7 @@ impl Resolved {
 /// An update prepares the next task of a member while the present one runs. The holder is the task that serves, and
 /// otherwise the one with the earlier spec.
 fn mark_displaced(pods: &mut [Pod]) {
-    pods.sort_by_cached_key(|pod| (pod.hostname.clone(), Reverse(pod.serving), pod.template.1, pod.task));
+    pods.sort_by_cached_key(|pod| (pod.hostname.clone(), Reverse(pod.serving), pod.spec_version, pod.task));
     for member in pods.chunk_by_mut(|one, other| one.hostname == other.hostname) {
         member[1..].iter_mut().for_each(|pod| pod.is_displaced = true);
     }
@@ -224,12 +225,13 @@ pub fn with_same_ports(all: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
 }
 
 impl Pod {
-    fn new(task: &EndpointView, (position, workload): (usize, &Workload), network: Option<NetworkId>) -> Self {
+    fn new(task: &EndpointView, position: usize, workload: &Workload, network: Option<NetworkId>) -> Self {
         let template = workload.earlier.get(&task.spec_version).unwrap_or(workload);
         let shared = task.addresses.iter().find(|own| Some(own.network) == network);
         let mut pod = Self {
             task: task.task,
-            template: (position, task.spec_version),
+            workload: position,
+            spec_version: task.spec_version,
             hostname: template.hostname.clone(),
             labels: None,
             addresses: task.addresses.iter().map(|own| own.address.addr()).collect(),

@@ -75,7 +75,7 @@ impl Claims {
 
     /// The claims and the task of a token that this cluster has signed and that has not expired.
     pub fn verify(token: &str, cluster: &Cluster, now: Timestamp) -> Option<(Self, TaskId)> {
-        let task = Self::split(token)?.0.jti.parse().ok()?;
+        let task = Self::split(token)?.claims.jti.parse().ok()?;
         Some((Self::check(token, keys(cluster, task), now)?, task))
     }
 
@@ -85,17 +85,28 @@ impl Claims {
     }
 
     fn check(token: &str, mut keys: impl Iterator<Item = [u8; 32]>, now: Timestamp) -> Option<Self> {
-        let (claims, signed, signature) = Self::split(token)?;
+        let Unverified { claims, signed, signature } = Self::split(token)?;
         let is_signed = keys.any(|key| mac(&key, signed).verify_slice(&signature).is_ok());
         (is_signed && now.0 / 1000 < claims.exp).then_some(claims)
     }
 
-    /// The unchecked claims, the signed text and the signature.
-    fn split(token: &str) -> Option<(Self, &str, Vec<u8>)> {
+    fn split(token: &str) -> Option<Unverified<'_>> {
         let (signed, signature) = token.rsplit_once('.')?;
         let claims = BASE64.decode(signed.strip_prefix(HEADER)?.strip_prefix('.')?).ok()?;
-        Some((serde_json::from_slice(&claims).ok()?, signed, BASE64.decode(signature).ok()?))
+        Some(Unverified {
+            claims: serde_json::from_slice(&claims).ok()?,
+            signed,
+            signature: BASE64.decode(signature).ok()?,
+        })
     }
+}
+
+/// The parts of a token whose signature has not been checked.
+struct Unverified<'a> {
+    claims: Claims,
+    /// The text that the signature covers.
+    signed: &'a str,
+    signature: Vec<u8>,
 }
 
 fn mac(key: &[u8], text: &str) -> Hmac<Sha256> {
