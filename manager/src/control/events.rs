@@ -69,36 +69,38 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
     let found = match kind {
         Kind::Service => {
             let of = |table: &Table<Service>| table.by_raw_id(id).filter(|s| !s.pending_delete).cloned();
-            let change = Change::between(of(old.services()), of(new.services()))?;
+            let change = ObjectChange::between(of(old.services()), of(new.services()))?;
             let name = |s: &Service| s.spec.annotations.name.clone();
             let is_requested = change.is_requested(|old, new| old.spec != new.spec);
-            if let Change::Updated(old, new) = &change {
+            if let ObjectChange::Updated(old, new) = &change {
                 changed = changed_parts(&old.spec, &new.spec);
             }
             (EventKind::Service, change.action(), change.attributes(name, service_update), shown(&change), is_requested)
         }
         Kind::Network => {
             let of = |table: &Table<Network>| table.by_raw_id(id).filter(|n| !n.pending_delete).cloned();
-            let change = Change::between(of(old.networks()), of(new.networks()))?;
+            let change = ObjectChange::between(of(old.networks()), of(new.networks()))?;
             let name = |n: &Network| n.spec.annotations.name.clone();
             let is_requested = change.is_requested(|old, new| old.spec != new.spec);
             let attributes = change.attributes(name, |_, _| Vec::new());
             (EventKind::Network, change.action(), attributes, shown(&change), is_requested)
         }
         Kind::Node => {
-            let change = Change::between(old.nodes().by_raw_id(id).cloned(), new.nodes().by_raw_id(id).cloned())?;
+            let change = ObjectChange::between(old.nodes().by_raw_id(id).cloned(), new.nodes().by_raw_id(id).cloned())?;
             let name = |n: &Node| n.description.hostname.clone();
             // A node is created when it joins, which somebody did there.
             let is_requested = change.is_requested(|old, new| old.spec != new.spec);
             (EventKind::Node, change.action(), change.attributes(name, node_update), shown(&change), is_requested)
         }
         Kind::Secret => {
-            let change = Change::between(old.secrets().by_raw_id(id).cloned(), new.secrets().by_raw_id(id).cloned())?;
+            let change =
+                ObjectChange::between(old.secrets().by_raw_id(id).cloned(), new.secrets().by_raw_id(id).cloned())?;
             let name = |s: &skep_proto::model::Secret| s.spec.annotations.name.clone();
             (EventKind::Secret, change.action(), change.attributes(name, |_, _| Vec::new()), shown(&change), true)
         }
         Kind::Config => {
-            let change = Change::between(old.configs().by_raw_id(id).cloned(), new.configs().by_raw_id(id).cloned())?;
+            let change =
+                ObjectChange::between(old.configs().by_raw_id(id).cloned(), new.configs().by_raw_id(id).cloned())?;
             let name = |c: &skep_proto::model::Config| c.spec.annotations.name.clone();
             (EventKind::Config, change.action(), change.attributes(name, |_, _| Vec::new()), shown(&change), true)
         }
@@ -137,13 +139,13 @@ struct Difference {
 }
 
 /// What happened to an object.
-enum Change<T> {
+enum ObjectChange<T> {
     Created(Arc<T>),
     Updated(Arc<T>, Arc<T>),
     Removed(Arc<T>),
 }
 
-impl<T: Object> Change<T> {
+impl<T: Object> ObjectChange<T> {
     /// `None` if nothing of the object changed, or only the reason why its tasks wait.
     fn between(old: Option<Arc<T>>, new: Option<Arc<T>>) -> Option<Self> {
         match (old, new) {
@@ -188,9 +190,9 @@ impl<T: Object> Change<T> {
     }
 }
 
-fn shown<T: Object>(change: &Change<T>) -> String {
+fn shown<T: Object>(change: &ObjectChange<T>) -> String {
     match change {
-        Change::Created(object) | Change::Updated(_, object) | Change::Removed(object) => {
+        ObjectChange::Created(object) | ObjectChange::Updated(_, object) | ObjectChange::Removed(object) => {
             skep_proto::model::ServiceId(object.id().into().0).to_string()
         }
     }

@@ -36,7 +36,7 @@ pub struct ChangeRouter {
 }
 
 /// What a session compares with what it has sent.
-pub struct Step {
+pub struct SessionStep {
     pub directory: Arc<Directory>,
     pub dirty: DirtyKeys,
     pub subscriptions: SubscriptionChanges,
@@ -90,7 +90,7 @@ impl ChangeRouter {
         }
     }
 
-    pub fn begin_step(&mut self, session: SessionId, cell: &DirtyCell, assignments: &mut AssignmentSet) -> Step {
+    pub fn begin_step(&mut self, session: SessionId, cell: &DirtyCell, assignments: &mut AssignmentSet) -> SessionStep {
         let directory = self.directory();
         let dirty = cell.take();
         let subscriptions = assignments.update_subscriptions(&directory, &dirty);
@@ -102,7 +102,7 @@ impl ChangeRouter {
         };
         let released = self.routing.subscribe(session, &subscriptions.added, &subscriptions.removed, draining);
         self.wake(released);
-        Step { directory, dirty, subscriptions, serial: self.routing.serial() }
+        SessionStep { directory, dirty, subscriptions, serial: self.routing.serial() }
     }
 
     /// See [`Routing::record_step`].

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rand::RngExt;
 use skep_backend::authority::{Account, Authority, AuthorityError};
-use skep_core::gateway::renewal::{self, LOOKUP, Step};
+use skep_core::gateway::renewal::{self, LOOKUP, RenewalStep};
 use skep_identity::pem;
 use skep_proto::model::certificate::{AcmeAccount, CertificateRecord, PendingOrder};
 use skep_proto::model::document::Stored;
@@ -99,26 +99,26 @@ impl Parts {
         let stored = state.documents().named(&path).map(|document| &**document);
         let step = renewal::next(state, host, now);
         let mut record = match step {
-            Step::Rest(until) => return until,
-            Step::Remove => return (!self.propose(Change::delete(stored?)).await).then(|| now.after(RETRY)),
+            RenewalStep::Rest(until) => return until,
+            RenewalStep::Remove => return (!self.propose(Change::delete(stored?)).await).then(|| now.after(RETRY)),
             _ => renewal::record(state, host).ok()?.unwrap_or_default(),
         };
         let done = match step {
-            Step::Sign => self.sign(state, host, &mut record),
-            Step::Order => self.order(&settings, host, &mut record).await,
-            Step::Finish => {
+            RenewalStep::Sign => self.sign(state, host, &mut record),
+            RenewalStep::Order => self.order(&settings, host, &mut record).await,
+            RenewalStep::Finish => {
                 (self.delivered)(stored?.meta.version.0).await;
                 self.finish(&settings, host, &mut record).await
             }
-            Step::Revoke => {
+            RenewalStep::Revoke => {
                 (self.delivered)(stored?.meta.version.0).await;
                 self.revoke(&settings, &mut record).await
             }
-            Step::AskWindow => {
+            RenewalStep::AskWindow => {
                 self.ask_window(&settings, &mut record).await;
                 Ok(())
             }
-            Step::LookUp | Step::Rest(_) | Step::Remove => {
+            RenewalStep::LookUp | RenewalStep::Rest(_) | RenewalStep::Remove => {
                 let addresses = self.authority.look_up(host).await;
                 let failure = record.failure.as_mut()?;
                 if !renewal::has_moved(&failure.addresses, &addresses) {

@@ -27,7 +27,7 @@ const SHORT_LIFE: Duration = Duration::from_secs(10 * 24 * 3600);
 pub const LOOKUP: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum RenewalStep {
     /// Nothing is due until that time, or until something changes.
     Rest(Option<Timestamp>),
     Remove,
@@ -47,10 +47,10 @@ pub fn record(state: &State, host: &str) -> Result<Option<CertificateRecord>, Un
     state.documents().named(&Kind::Certificate.path("", host)).map(|document| document.read()).transpose()
 }
 
-pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
+pub fn next(state: &State, host: &str, now: Timestamp) -> RenewalStep {
     // Leave an unreadable record alone. It may hold a key that is in use, or an order that counts against the
     // authority's limits.
-    let Ok(stored) = record(state, host) else { return Step::Rest(None) };
+    let Ok(stored) = record(state, host) else { return RenewalStep::Rest(None) };
     let settings = state.gateway();
     let record = stored.clone().unwrap_or_default();
     let is_good = |issuer: &str| !record.pem.0.is_empty() && record.issuer == issuer && now < record.renew_at;
@@ -63,37 +63,37 @@ pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
         };
         match record.failure.as_ref().map(|failure| failure.retry_at) {
             _ if !is_replaced => {}
-            Some(at) if now < at => return Step::Rest(Some(at)),
-            Some(_) | None => return Step::Revoke,
+            Some(at) if now < at => return RenewalStep::Rest(Some(at)),
+            Some(_) | None => return RenewalStep::Revoke,
         }
     }
     match source {
-        Tls::Internal if is_good(&own_issuer(state)) => Step::Rest(Some(record.renew_at)),
-        Tls::Internal => Step::Sign,
+        Tls::Internal if is_good(&own_issuer(state)) => RenewalStep::Rest(Some(record.renew_at)),
+        Tls::Internal => RenewalStep::Sign,
         Tls::Acme => {
             let current = fingerprint(&settings);
             let waiting =
                 record.failure.as_ref().filter(|failure| failure.settings == current && now < failure.retry_at);
             let is_open = record.order.as_ref().is_some_and(|order| order.settings == current);
             match (waiting, record.ask_at) {
-                (_, Some(at)) if is_good(&settings.acme_directory) && at <= now => Step::AskWindow,
+                (_, Some(at)) if is_good(&settings.acme_directory) && at <= now => RenewalStep::AskWindow,
                 (_, at) if is_good(&settings.acme_directory) => {
-                    Step::Rest(at.into_iter().chain([record.renew_at]).min())
+                    RenewalStep::Rest(at.into_iter().chain([record.renew_at]).min())
                 }
                 (Some(failure), _) if failure.is_limited || is_open || settings.dns_for(host).is_some() => {
-                    Step::Rest(Some(failure.retry_at))
+                    RenewalStep::Rest(Some(failure.retry_at))
                 }
-                (Some(_), _) => Step::LookUp,
-                (None, _) if is_open => Step::Finish,
-                (None, _) => Step::Order,
+                (Some(_), _) => RenewalStep::LookUp,
+                (None, _) if is_open => RenewalStep::Finish,
+                (None, _) => RenewalStep::Order,
             }
         }
-        Tls::None | Tls::Secret { .. } if stored.is_none() => Step::Rest(None),
+        Tls::None | Tls::Secret { .. } if stored.is_none() => RenewalStep::Rest(None),
         // A stack that is removed and deployed again must not use up the authority's five certificates a week.
         Tls::None | Tls::Secret { .. } if record.issuer.starts_with("https://") && now < record.expires => {
-            Step::Rest(Some(record.expires))
+            RenewalStep::Rest(Some(record.expires))
         }
-        Tls::None | Tls::Secret { .. } => Step::Remove,
+        Tls::None | Tls::Secret { .. } => RenewalStep::Remove,
     }
 }
 

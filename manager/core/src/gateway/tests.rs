@@ -8,7 +8,7 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{Service, ServiceId, ServiceMode};
 
-use super::renewal::{self, Step};
+use super::renewal::{self, RenewalStep};
 use super::*;
 use crate::store::{Change, Group, Outcome};
 use crate::volumes::moves::tests::world;
@@ -37,20 +37,20 @@ impl World {
     }
 
     /// Changes the host's record, and returns the step that follows.
-    fn change_record(&mut self, change: impl FnOnce(&mut CertificateRecord)) -> Step {
+    fn change_record(&mut self, change: impl FnOnce(&mut CertificateRecord)) -> RenewalStep {
         let mut record = renewal::record(&self.view(), HOST).unwrap().unwrap_or_default();
         change(&mut record);
         self.put_document(&CertificateRecord::KIND.path("", HOST), record.content());
         self.step()
     }
 
-    fn fail(&mut self, error: &AuthorityError) -> Step {
+    fn fail(&mut self, error: &AuthorityError) -> RenewalStep {
         let settings = self.view().gateway().into_owned();
         let now = self.now;
         self.change_record(|record| renewal::failed(record, error, &settings, vec![[192, 0, 2, 1].into()], now))
     }
 
-    fn step(&self) -> Step {
+    fn step(&self) -> RenewalStep {
         renewal::next(&self.view(), HOST, self.now)
     }
 }
@@ -108,21 +108,28 @@ fn the_gateway_and_a_published_port_exclude_each_other_in_either_order() {
 fn an_order_continues_from_its_record_and_its_certificate_outlives_the_route() {
     let mut world = world();
     let id = world.add_site("shop", HOST);
-    assert_eq!(world.step(), Step::Order);
+    assert_eq!(world.step(), RenewalStep::Order);
     let settings = world.view().gateway().into_owned();
     let now = world.now;
     let order = PendingOrder { settings: renewal::fingerprint(&settings), ..PendingOrder::default() };
-    assert_eq!(world.change_record(|record| record.order = Some(order)), Step::Finish);
-    assert_eq!(world.fail(&AuthorityError::Unreachable("reset".into())), Step::Finish, "it may have been issued");
+    assert_eq!(world.change_record(|record| record.order = Some(order)), RenewalStep::Finish);
+    assert_eq!(
+        world.fail(&AuthorityError::Unreachable("reset".into())),
+        RenewalStep::Finish,
+        "it may have been issued"
+    );
 
     let issued = world.change_record(|record| renewal::issued(record, certificate().0, settings.acme_directory, now));
-    assert!(matches!(issued, Step::Rest(Some(at)) if at.since(now).as_secs() / DAY.as_secs() == 59), "{issued:?}");
+    assert!(
+        matches!(issued, RenewalStep::Rest(Some(at)) if at.since(now).as_secs() / DAY.as_secs() == 59),
+        "{issued:?}"
+    );
     world.now = now.after(61 * DAY);
-    assert_eq!(world.step(), Step::Order);
+    assert_eq!(world.step(), RenewalStep::Order);
     world.try_change(id, |spec| spec.annotations.labels.clear()).unwrap();
-    assert!(matches!(world.step(), Step::Rest(Some(_))));
+    assert!(matches!(world.step(), RenewalStep::Rest(Some(_))));
     world.now = now.after(90 * DAY);
-    assert_eq!(world.step(), Step::Remove);
+    assert_eq!(world.step(), RenewalStep::Remove);
 }
 
 /// Let's Encrypt's "Rate Limits": five failed authorizations for a name in an hour.
@@ -133,7 +140,7 @@ fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
     let began = world.now;
     let mut attempts = Vec::new();
     while world.now.since(began) < DAY {
-        if world.step() == Step::Order {
+        if world.step() == RenewalStep::Order {
             attempts.push(world.now);
             world.fail(&AuthorityError::NotValidated("connection refused".into()));
         }
@@ -144,10 +151,10 @@ fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
     assert!(status.error.ends_with("connection refused (shop.example.com resolves to 192.0.2.1)"), "{status:?}");
 
     let until = world.now.after(7 * DAY);
-    assert_eq!(world.fail(&AuthorityError::Limited("too many".into(), 7 * DAY)), Step::Rest(Some(until)));
+    assert_eq!(world.fail(&AuthorityError::Limited("too many".into(), 7 * DAY)), RenewalStep::Rest(Some(until)));
     let other = GatewaySettings { acme_directory: "https://acme.test".into(), ..GatewaySettings::default() };
     world.update_cluster(|cluster| cluster.gateway = Some(other));
-    assert_eq!(world.step(), Step::Order);
+    assert_eq!(world.step(), RenewalStep::Order);
 }
 
 #[test]
@@ -179,9 +186,9 @@ fn only_chosen_nodes_get_routes_and_keys() {
 fn a_record_that_cannot_be_read_is_neither_replaced_nor_removed() {
     let mut world = world();
     world.put_document(&CertificateRecord::KIND.path("", HOST), SecretData(r#"{"format":2}"#.into()));
-    assert_eq!(world.step(), Step::Rest(None));
+    assert_eq!(world.step(), RenewalStep::Rest(None));
     world.add_site("web", HOST);
-    assert_eq!(world.step(), Step::Rest(None));
+    assert_eq!(world.step(), RenewalStep::Rest(None));
     assert!(certificate_status(&world.view()).error.contains("has version 2"));
 }
 

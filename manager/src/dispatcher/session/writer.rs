@@ -16,7 +16,7 @@ use super::{AgentSession, Ended, send, send_parts};
 use crate::ca::trust;
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::nodes::drain::Draining;
-use crate::dispatcher::router::Step;
+use crate::dispatcher::router::SessionStep;
 use crate::dispatcher::store_api::ClusterView;
 
 /// The sending half of a session: what was sent, and what it is compared with.
@@ -98,7 +98,7 @@ impl<'a> Writer<'a> {
         let session = (node, self.session.id);
         serving.turns.wait(cell).await;
         self.last_step = Instant::now();
-        let Step { directory, dirty, subscriptions, serial } =
+        let SessionStep { directory, dirty, subscriptions, serial } =
             serving.router.lock().begin_step(session, cell, &mut self.assignments);
         self.send_changed_nodes(outbound, &directory, &dirty).await?;
         if dirty.cluster || dirty.all {

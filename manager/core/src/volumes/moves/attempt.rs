@@ -23,7 +23,7 @@ pub(super) struct Attempt<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum MoveStep {
     Copy,
     Stop,
     Commit,
@@ -51,24 +51,24 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns the next step. If no step is due, the error holds the time limit, if there is one.
-    pub fn judge(&self, now: Timestamp) -> Result<Step, Option<Timestamp>> {
+    pub fn judge(&self, now: Timestamp) -> Result<MoveStep, Option<Timestamp>> {
         let state = self.group.state;
         let VolumeMove { phase, since, requested, .. } = *self.moving;
         let [Some(source), Some(target)] = self.nodes().map(|node| state.nodes().get(node)) else {
             return match state.nodes().get(self.moving.to) {
-                Some(target) if self.is_complete(target) => Ok(Step::Commit),
-                Some(_) | None => Ok(Step::Fail("one of the nodes was removed from the cluster".into())),
+                Some(target) if self.is_complete(target) => Ok(MoveStep::Commit),
+                Some(_) | None => Ok(MoveStep::Fail("one of the nodes was removed from the cluster".into())),
             };
         };
         // Another replica's copy has arrived there first.
         if let Err(error) = self.group.check_not_owned(target) {
-            return Ok(Step::Fail(error.to_string()));
+            return Ok(MoveStep::Fail(error.to_string()));
         }
         if self.is_complete(target) {
-            return Ok(Step::Commit);
+            return Ok(MoveStep::Commit);
         }
         if !requested && phase != MovePhase::Stopping && !self.group.is_unwanted() {
-            return Ok(Step::Withdraw);
+            return Ok(MoveStep::Withdraw);
         }
         let failure = [source, target].into_iter().find_map(|node| {
             let report = self.reports(node).flatten().find(|report| report.stage == TransferStage::Failed)?;
@@ -79,22 +79,22 @@ impl<'a> Attempt<'a> {
         let lost = [target].into_iter().chain((!may_complete).then_some(source)).find(|node| is_lost(node));
         let within = |limit: Duration, reason: String| match since.after(limit) {
             deadline if deadline > now => Err(Some(deadline)),
-            _ => Ok(Step::Fail(reason)),
+            _ => Ok(MoveStep::Fail(reason)),
         };
         if let Some(lost) = lost {
             let reason = format!("node {} is down", lost.description.hostname);
             return match phase {
-                _ if !requested => Ok(Step::Fail(reason)),
+                _ if !requested => Ok(MoveStep::Fail(reason)),
                 MovePhase::Waiting => within(WAITING_LIMIT, reason),
-                MovePhase::Copying | MovePhase::Stopping => Ok(Step::Wait),
+                MovePhase::Copying | MovePhase::Stopping => Ok(MoveStep::Wait),
             };
         }
         if let Some(reason) = failure {
-            return Ok(Step::Fail(reason));
+            return Ok(MoveStep::Fail(reason));
         }
         let has_leftover = |record: &&ClusterVolume| record.leftovers.iter().any(|left| left.node == target.id);
         match phase {
-            MovePhase::Waiting if !self.group.records.iter().any(has_leftover) => Ok(Step::Copy),
+            MovePhase::Waiting if !self.group.records.iter().any(has_leftover) => Ok(MoveStep::Copy),
             MovePhase::Copying if self.reports(target).all(|report| report.is_some()) => Ok(self.stop_if_fit(now)),
             MovePhase::Waiting | MovePhase::Copying => Err(None),
             MovePhase::Stopping => within(
@@ -119,19 +119,19 @@ impl<'a> Attempt<'a> {
 
     /// Checks the move again before the tasks stop, because services and nodes may have changed while the data was
     /// copied.
-    fn stop_if_fit(&self, now: Timestamp) -> Step {
+    fn stop_if_fit(&self, now: Timestamp) -> MoveStep {
         let VolumeGroup { state, records } = &self.group;
         let needed = VolumeGroup::of(state, records[0]).records;
         if let Some(new) = needed.iter().find(|record| record.moving.as_ref() != Some(self.moving)) {
-            return Step::Fail(format!("a task has begun to use the volume {} too", new.name()));
+            return MoveStep::Fail(format!("a task has begun to use the volume {} too", new.name()));
         }
         let fits = self.group.check_source().map_err(|error| error.to_string());
         let fits = fits.and_then(|()| Targets::new(state, now).best(&[self.moving.to], &self.group.tasks()));
-        fits.map_or_else(Step::Fail, |_| Step::Stop)
+        fits.map_or_else(MoveStep::Fail, |_| MoveStep::Stop)
     }
 
     /// Returns the changes of a step. `epoch` must be a new epoch.
-    pub fn take(&self, step: &Step, epoch: u64, now: Timestamp) -> Group {
+    pub fn take(&self, step: &MoveStep, epoch: u64, now: Timestamp) -> Group {
         let VolumeMove { to, phase, requested, .. } = *self.moving;
         let enter = |phase| Some(VolumeMove { phase, since: now, ..self.moving.clone() });
         // Without the source, what the target has received may be all that is left.
@@ -148,15 +148,15 @@ impl<'a> Attempt<'a> {
             record.moving = next;
         };
         self.group.change(|record| match step {
-            Step::Copy => {
+            MoveStep::Copy => {
                 record.epoch = epoch;
                 record.moving = enter(MovePhase::Copying);
             }
-            Step::Stop => record.moving = enter(MovePhase::Stopping),
-            Step::Commit => self.commit(record, epoch),
-            Step::Wait => abort(record, true, enter(MovePhase::Waiting)),
-            Step::Withdraw => abort(record, false, None),
-            Step::Fail(reason) => {
+            MoveStep::Stop => record.moving = enter(MovePhase::Stopping),
+            MoveStep::Commit => self.commit(record, epoch),
+            MoveStep::Wait => abort(record, true, enter(MovePhase::Waiting)),
+            MoveStep::Withdraw => abort(record, false, None),
+            MoveStep::Fail(reason) => {
                 abort(record, false, None);
                 let attempts = if requested { 0 } else { record.failure.as_ref().map_or(0, |f| f.attempts) + 1 };
                 record.failure =

@@ -23,7 +23,7 @@ use std::time::Duration;
 use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
 use skep_proto::model::{Availability, ClusterVolume, NodeId, Timestamp};
 
-use self::attempt::{Attempt, Step};
+use self::attempt::{Attempt, MoveStep};
 use super::epochs::Epochs;
 use super::group::VolumeGroup;
 use crate::placement::eviction::is_stopping;
@@ -142,7 +142,7 @@ impl<'a> Round<'a> {
             Err(Some(deadline)) => return self.plan.recheck(deadline),
             Err(None) => return,
         };
-        if step == Step::Copy {
+        if step == MoveStep::Copy {
             if attempt.nodes().iter().any(|node| self.busy.get(node).is_some_and(|moves| *moves >= PARALLEL)) {
                 return;
             }

@@ -7,7 +7,7 @@ use skep_proto::model::transfer::MoveRoute;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
 
-use super::attempt::{Attempt, Step};
+use super::attempt::{Attempt, MoveStep};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
 use crate::store::{Group, State};
@@ -109,7 +109,7 @@ pub fn cancel(state: &State, name: &str, from: Option<&Node>) -> Result<Accepted
         return Err(MoveError::Follows { volume: name.to_owned(), node: record.owner_name.clone() });
     }
     let to = state.nodes().get(attempt.moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default();
-    let changes = attempt.take(&Step::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
+    let changes = attempt.take(&MoveStep::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
     Ok(Accepted { route: MoveRoute { from: record.owner_name.clone(), to }, changes: Some(changes) })
 }
 

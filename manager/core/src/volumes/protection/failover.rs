@@ -10,7 +10,7 @@ use skep_proto::model::volume::{LostSpan, Reboot};
 use skep_proto::model::{ClusterVolume, NodeId, NodeState, Service, Timestamp};
 use skep_proto::text::clip;
 
-use super::recovery::{self, Step};
+use super::recovery::{self, RecoveryStep};
 use super::{ProtectionError, Round, inheritance, labels, last_round, standbys, working_owner};
 use crate::placement::eviction::must_move;
 use crate::placement::location::REPORTED_WITHIN;
@@ -122,22 +122,23 @@ fn can_run(round: &mut Round<'_>, node: NodeId, tasks: &[ServiceRef]) -> bool {
 }
 
 /// The next step while the standbys are being fenced.
-pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
+pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<RecoveryStep> {
     let state = round.state;
     let first = records[0];
     if working_owner(state, first).is_none() {
         return choose(round, records, recovery);
     }
     if recovery.requested {
-        return Some(Step::Fail(format!("node {} is back, with its data", first.owner_name)));
+        return Some(RecoveryStep::Fail(format!("node {} is back, with its data", first.owner_name)));
     }
     // A flapping owner gets no lease during the failover, so the failover must not keep waiting for a standby that is
     // unreachable.
     let is_flapping = first.returned_at.is_some_and(|at| recovery.since.since(at) < FLAPPING);
     if !is_flapping || round.has_reached(recovery.since.after(2 * LEASE_WAIT + REPORT_WAIT)) {
-        return Some(Step::Withdraw);
+        return Some(RecoveryStep::Withdraw);
     }
-    choose(round, records, recovery).map(|step| if matches!(step, Step::Fail(_)) { Step::Withdraw } else { step })
+    choose(round, records, recovery)
+        .map(|step| if matches!(step, RecoveryStep::Fail(_)) { RecoveryStep::Withdraw } else { step })
 }
 
 /// Whether the chosen standby `to` cannot finish an automatic failover, while another one could take over.
@@ -162,12 +163,12 @@ pub(super) fn has_better_standby(
 }
 
 /// Chooses the standby that takes over, once all lease grants have expired.
-fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
+fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<RecoveryStep> {
     let state = round.state;
     let first = records[0];
     let tasks = VolumeGroup { state, records: records.to_vec() }.dependent_tasks();
     if tasks.is_empty() && !recovery.requested {
-        return Some(Step::Withdraw);
+        return Some(RecoveryStep::Withdraw);
     }
     let mut usable = Vec::new();
     let mut refusals = Vec::new();
@@ -201,7 +202,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
     }
     let Some(Candidate { age, node: newest, .. }) = usable.into_iter().min() else {
         let why = if refusals.is_empty() { "their nodes were removed".to_owned() } else { refusals.join("; ") };
-        return (!awaited).then(|| Step::Fail(format!("no standby can take over: {why}")));
+        return (!awaited).then(|| RecoveryStep::Fail(format!("no standby can take over: {why}")));
     };
     let is_coming = |standby: &Standby| {
         let node = state.nodes().get(standby.node).filter(|node| !is_lost(node));
@@ -221,7 +222,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
         from: before(recovery.since, age),
         to: before(round.now, LEASE_WAIT.saturating_sub(LEASE + LEASE / 10)),
     };
-    Some(Step::Replace(newest, Some(lost)))
+    Some(RecoveryStep::Replace(newest, Some(lost)))
 }
 
 /// Returns the order to reboot the stacks of these volumes. A service that still runs on another node does not count,

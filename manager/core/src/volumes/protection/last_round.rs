@@ -11,7 +11,7 @@ use skep_proto::model::volume::STAY;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
 use skep_proto::text::clip;
 
-use super::recovery::{self, Step};
+use super::recovery::{self, RecoveryStep};
 use super::{Round, failover, standbys, working_owner};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
@@ -86,27 +86,27 @@ pub(super) fn judge(
     recovery: &Recovery,
     to: NodeId,
     phase: LastRound,
-) -> Option<Step> {
+) -> Option<RecoveryStep> {
     let state = round.state;
     let first = records[0];
     let cause = match state.nodes().get(first.owner) {
         Some(owner) if owner.is_full() && !owner.is_shutting_down() => "from a full disk",
         Some(_) | None => "before a shutdown",
     };
-    let fail = |why: &str| Some(Step::Fail(format!("the last round {cause} was not sent: {why}")));
+    let fail = |why: &str| Some(RecoveryStep::Fail(format!("the last round {cause} was not sent: {why}")));
     let Some(standby) = state.nodes().get(to).filter(|node| !is_lost(node) && !node.is_shutting_down()) else {
         return fail("the standby is down");
     };
     if standby.description.transfer(first.name(), first.epoch).is_some_and(|report| report.stage == TransferStage::Done)
     {
-        return Some(Step::Enter(LastRound::Sent));
+        return Some(RecoveryStep::Enter(LastRound::Sent));
     }
     let Some(owner) = state.nodes().get(first.owner).filter(|node| !is_lost(node)) else {
         return fail("the node stopped first");
     };
     // The node has rebooted or has free space again, or it has lost the data and a failover must follow.
     if !must_leave(first, owner) || owner.description.lacks_volume(first.name()) {
-        return Some(Step::Withdraw);
+        return Some(RecoveryStep::Withdraw);
     }
     let seals: Vec<_> =
         records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)).collect();
@@ -116,7 +116,9 @@ pub(super) fn judge(
     }
     let has_tasks = VolumeGroup { state, records: records.to_vec() }.live_tasks().next().is_some();
     match phase {
-        LastRound::Stopping if seals.len() == records.len() && !has_tasks => Some(Step::Enter(LastRound::Sending)),
+        LastRound::Stopping if seals.len() == records.len() && !has_tasks => {
+            Some(RecoveryStep::Enter(LastRound::Sending))
+        }
         LastRound::Stopping if round.has_reached(recovery.since.after(SEALED_WITHIN)) => fail("its tasks did not stop"),
         LastRound::Stopping | LastRound::Sending | LastRound::Sent => None,
     }

@@ -8,7 +8,7 @@ use skep_proto::model::stack::points::{Points, folder_name};
 use skep_proto::model::volume::StackPath;
 use skep_proto::model::{ClusterVolume, Node, NodeId, VolumeId};
 
-use super::recovery::{self, Step};
+use super::recovery::{self, RecoveryStep};
 use super::{ProtectionError, Round, backups, check_node, inheritance, labels, restore, restored, targets};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
@@ -104,7 +104,7 @@ pub fn cancel(state: &State, stack: &str) -> Option<Group> {
     }
     let records = held(state, |_, own| own == stack);
     let epoch = Epochs::of(state).next();
-    let step = Step::Fail("the restore of its stack has ended".into());
+    let step = RecoveryStep::Fail("the restore of its stack has ended".into());
     (!records.is_empty()).then(|| {
         VolumeGroup { state, records }.change(|record| recovery::take(state, record, &step, epoch, state.now()))
     })

@@ -28,7 +28,7 @@ const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
 /// The maximum number of failovers that a record keeps until they are acknowledged.
 const MAX_FAILOVERS: usize = 16;
 
-pub(super) enum Step {
+pub(super) enum RecoveryStep {
     /// Enters the last phase, in which this node takes the volumes over.
     Replace(NodeId, Option<LostSpan>),
     /// Enters the next phase of a last round.
@@ -115,7 +115,7 @@ fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, Protection
     if recovery.is_last {
         return Err(ProtectionError::TooLate(name.to_owned()));
     }
-    let step = Step::Fail("it was cancelled".into());
+    let step = RecoveryStep::Fail("it was cancelled".into());
     let epoch = Epochs::of(state).next();
     let group = VolumeGroup { state, records: members(state, recovery) };
     Ok(group.change(|record| take(state, record, &step, epoch, now)))
@@ -139,10 +139,10 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
             last_round::judge(round, &records, recovery, to, phase)
         }
         (Some(to), Some(LastRound::Sent) | None) => judge(state, &records, recovery, to)
-            .or_else(|| failover::has_better_standby(round, &records, recovery, to).then_some(Step::Withdraw)),
+            .or_else(|| failover::has_better_standby(round, &records, recovery, to).then_some(RecoveryStep::Withdraw)),
         (None, _) => failover::judge(round, &records, recovery),
     }?;
-    let lost = if matches!(step, Step::Commit(_)) { recovery.lost } else { None };
+    let lost = if matches!(step, RecoveryStep::Commit(_)) { recovery.lost } else { None };
     let reboot = lost.and_then(|lost| failover::reboot(round, &records, lost));
     let epoch = round.epochs.next();
     round.change(records, |record| {
@@ -152,9 +152,9 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
 }
 
 /// Returns the next step once the new node is chosen. That node reports under the name of the first record.
-fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: NodeId) -> Option<Step> {
+fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: NodeId) -> Option<RecoveryStep> {
     let Some(node) = state.nodes().get(to) else {
-        return Some(Step::Fail("its node was removed from the cluster".into()));
+        return Some(RecoveryStep::Fail("its node was removed from the cluster".into()));
     };
     let first = records[0];
     let hostname = &node.description.hostname;
@@ -162,43 +162,43 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
     let has_all =
         || records.iter().all(|record| record.folder.is_some() || !node.description.lacks_volume(record.name()));
     match report.map(|report| (report.stage, clip(&report.error))) {
-        Some((TransferStage::Received, _)) if recovery.is_last && has_all() => return Some(Step::Commit(to)),
-        Some((TransferStage::Failed, error)) => return Some(Step::Fail(format!("node {hostname}: {error}"))),
+        Some((TransferStage::Received, _)) if recovery.is_last && has_all() => return Some(RecoveryStep::Commit(to)),
+        Some((TransferStage::Failed, error)) => return Some(RecoveryStep::Fail(format!("node {hostname}: {error}"))),
         _ => {}
     }
     // In the last phase the node may have the only good copy, so the recovery waits for it unless the owner comes back.
     if is_lost(node) && (!recovery.is_last || working_owner(state, first).is_some()) {
-        return Some(Step::Fail(format!("node {hostname} is down")));
+        return Some(RecoveryStep::Fail(format!("node {hostname} is down")));
     }
     if recovery.is_last {
         return None;
     }
     let target = recovery.origin.as_ref().map(|origin| &origin.target).filter(|target| !target.is_empty());
     if let Some(Err(error)) = target.map(|target| targets::check(state, target)) {
-        return Some(Step::Fail(error.to_string()));
+        return Some(RecoveryStep::Fail(error.to_string()));
     }
     report
         .is_some_and(|report| report.stage == TransferStage::CaughtUp && recovery.held_for.is_none())
-        .then_some(Step::Replace(to, None))
+        .then_some(RecoveryStep::Replace(to, None))
 }
 
 /// Applies a step to the record. `epoch` must be a new epoch.
-pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch: u64, now: Timestamp) {
+pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &RecoveryStep, epoch: u64, now: Timestamp) {
     let Some(recovery) = record.recovery.take() else { return };
     let leftover = |node, keep, has_diverged| Leftover { node, epoch: record.epoch, keep, has_diverged };
     // Until a last round is sent, its standby only copies.
     let has_new_data = recovery.last_round.is_none_or(|phase| phase == LastRound::Sent);
     let elsewhere = recovery.to.filter(|to| has_new_data && *to != record.owner);
     let reason = match step {
-        Step::Enter(phase) => {
+        RecoveryStep::Enter(phase) => {
             record.recovery = Some(Recovery { last_round: Some(*phase), ..recovery });
             return;
         }
-        Step::Replace(to, lost) => {
+        RecoveryStep::Replace(to, lost) => {
             record.recovery = Some(Recovery { to: Some(*to), is_last: true, lost: *lost, ..recovery });
             return;
         }
-        Step::Commit(to) => {
+        RecoveryStep::Commit(to) => {
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, recovery.last_round.is_none())));
             record.interrupted = true;
             record.returned_at = None;
@@ -217,13 +217,13 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
             }
             return hand_over(state, record, *to, epoch, data);
         }
-        Step::Withdraw => {
+        RecoveryStep::Withdraw => {
             if !recovery.is_last && working_owner(state, record).is_some() {
                 record.returned_at = Some(now);
             }
             None
         }
-        Step::Fail(reason) => Some(reason.clone()),
+        RecoveryStep::Fail(reason) => Some(reason.clone()),
     };
     // A standby may have turned its copy into a volume already, which is then kept as a snapshot.
     let was_promoted = recovery.origin.is_none();

@@ -7,7 +7,7 @@ use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, Timestamp, VolumeId};
 
-use super::recovery::Step;
+use super::recovery::RecoveryStep;
 use super::{ProtectionError, Round, check_node, failover, labels, recovery, targets, working_owner};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
@@ -84,7 +84,7 @@ pub(super) fn begin(
     let epoch = Epochs::of(state).next();
     let records = waiting.map_or_else(|| vec![record], |waiting| recovery::members(state, waiting));
     Ok(VolumeGroup { state, records }.change(|member| {
-        recovery::take(state, member, &Step::Fail("a restore has taken its place".into()), epoch, now);
+        recovery::take(state, member, &RecoveryStep::Fail("a restore has taken its place".into()), epoch, now);
         if member.id == record.id {
             recovery::begin(member, &recovery, epoch);
         }
