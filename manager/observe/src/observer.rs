@@ -48,10 +48,18 @@ pub struct Snapshot {
 impl Snapshot {
     /// Without findings, events and loads.
     pub fn of(overview: Overview) -> Self {
-        let (findings, loads, events, history) = Default::default();
         let made_at = overview.now;
         let routes = overview.routes.clone();
-        Self { revision: 1, made_at, overview, findings, loads, routes, events, history }
+        Self {
+            revision: 1,
+            made_at,
+            overview,
+            findings: Default::default(),
+            loads: Default::default(),
+            routes,
+            events: Default::default(),
+            history: Default::default(),
+        }
     }
 
     /// The newest entry first. It is made of all tasks, so only for readers that show it.

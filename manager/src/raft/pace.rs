@@ -72,8 +72,15 @@ impl SharedPace {
 
 impl Pace {
     fn new(now: Instant) -> Self {
-        let (ticks, delays) = Default::default();
-        Self { ticks, delays, last_call: None, calm_since: now, calm_for: LEASE, ballots: 0, is_storing_vote: false }
+        Self {
+            ticks: Default::default(),
+            delays: Default::default(),
+            last_call: None,
+            calm_since: now,
+            calm_for: LEASE,
+            ballots: 0,
+            is_storing_vote: false,
+        }
     }
 
     pub fn heartbeat(&self) -> Duration {

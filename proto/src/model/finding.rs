@@ -97,8 +97,19 @@ impl Finding {
     fn unknown() -> Self {
         let code = Code::Unknown(String::new());
         let object = Object::Unknown { kind: String::new(), name: String::new() };
-        let (affected, outcome, subject, topic, problem, cause, output, advice, since) = Default::default();
-        Self { code, object, affected, outcome, subject, topic, problem, cause, output, advice, since }
+        Self {
+            code,
+            object,
+            affected: Default::default(),
+            outcome: Default::default(),
+            subject: Default::default(),
+            topic: Default::default(),
+            problem: Default::default(),
+            cause: Default::default(),
+            output: Default::default(),
+            advice: Default::default(),
+            since: Default::default(),
+        }
     }
 
     pub fn concerns(&self, object: &Object) -> bool {

@@ -283,8 +283,17 @@ pub fn explain_missing_dns(host: &str) -> String {
 impl RoutedService {
     /// Without routes.
     pub fn new(id: ServiceId, name: String) -> Self {
-        let (labels, secrets, earlier_ports, reserved) = Default::default();
-        Self { id, name, labels, secrets, canary: None, concurrency: 0, earlier_ports, reserved, backends: Vec::new() }
+        Self {
+            id,
+            name,
+            labels: Default::default(),
+            secrets: Default::default(),
+            canary: None,
+            concurrency: 0,
+            earlier_ports: Default::default(),
+            reserved: Vec::new(),
+            backends: Vec::new(),
+        }
     }
 }
 

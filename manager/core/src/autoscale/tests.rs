@@ -276,7 +276,8 @@ fn chance_alone_rarely_rolls_back() {
     let mut rng = StdRng::seed_from_u64(2);
     for share in [0.001, 0.01, 0.2] {
         let is_rolled_back = |_: &u32| {
-            let (mut old, mut new) = Default::default();
+            let mut old = Tally::default();
+            let mut new = Tally::default();
             (0..20_000).any(|n| {
                 Tally::add(if n % 10 == 0 { &mut new } else { &mut old }, tally(1, rng.random_bool(share).into()));
                 n % 10 == 0 && canary::is_worse(old, new)
@@ -338,7 +339,6 @@ impl Site {
         self.run(seconds, |site| {
             let failed = failures(&site.running()[0].spec.containers[0].image);
             let counts = Counts { responses: vec![0, 20 - failed, 0, 0, failed], ..Counts::default() };
-            let (stable, canary, release) = Default::default();
             let usage = RouteUsage {
                 service: site.id,
                 route: "a.test".into(),
@@ -348,9 +348,9 @@ impl Site {
                 in_flight: 0,
                 held: 0,
                 streams: 0,
-                stable,
-                canary,
-                release,
+                stable: Tally::default(),
+                canary: Tally::default(),
+                release: Default::default(),
             };
             site.planner.reports.measurements().add_route(NodeId(1), &usage, site.world.now);
         });

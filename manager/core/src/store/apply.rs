@@ -325,8 +325,12 @@ impl State {
     fn without_text(&self, handle: u32) -> Extra {
         match self.extras.get(&handle) {
             Some(extra) if !extra.message.is_empty() || !extra.error.is_empty() || !extra.codes.is_empty() => {
-                let (message, error, codes) = Default::default();
-                Extra::Set(TaskExtra { message, error, codes, ..(**extra).clone() })
+                Extra::Set(TaskExtra {
+                    message: Default::default(),
+                    error: Default::default(),
+                    codes: Codes::default(),
+                    ..(**extra).clone()
+                })
             }
             _ => Extra::Keep,
         }

@@ -13,7 +13,7 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::stack::points::{EarlierBackup, Points, Work, has_started_empty};
 use skep_proto::model::stack::storage::Storage;
-use skep_proto::model::{ClusterVolume, Document, Timestamp};
+use skep_proto::model::{ClusterVolume, Document};
 
 use super::about_volume;
 use crate::overview::{FailedRestore, NodeOverview, Overview, ServiceOverview};

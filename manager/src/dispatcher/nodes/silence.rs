@@ -58,8 +58,14 @@ impl Census {
 impl Silence {
     /// `pause` is that of [`Return`].
     pub fn new(pause: Duration) -> Self {
-        let (deadlines, congestion, reprieved, suspected, overdue) = Default::default();
-        Self { deadlines, returning: Return::new(pause), congestion, reprieved, suspected, overdue }
+        Self {
+            deadlines: Default::default(),
+            returning: Return::new(pause),
+            congestion: Default::default(),
+            reprieved: Default::default(),
+            suspected: Default::default(),
+            overdue: Default::default(),
+        }
     }
 
     pub fn heard(&mut self, node: NodeId, now: Instant, timeout: Duration) {

@@ -90,8 +90,16 @@ pub(crate) struct Links {
 
 impl Links {
     pub(crate) fn new(from: RaftId, cluster: [u8; 16], connector: Arc<dyn Connector>) -> Self {
-        let (open, moved, answered, is_muted, rivalry) = Default::default();
-        Self { from, cluster: hex::encode(cluster).into(), connector, open, moved, answered, is_muted, rivalry }
+        Self {
+            from,
+            cluster: hex::encode(cluster).into(),
+            connector,
+            open: Default::default(),
+            moved: Default::default(),
+            answered: Default::default(),
+            is_muted: Default::default(),
+            rivalry: Default::default(),
+        }
     }
 
     pub(super) fn rivalry(&self) -> MutexGuard<'_, Rivalry> {

@@ -32,8 +32,9 @@ pub fn extract(
         if entries > limits.entries {
             return Err(ArchiveError::TooManyEntries { limit: limits.entries });
         }
-        if let Some(owner) = options.owner {
-            (entry.uid, entry.gid) = owner;
+        if let Some((uid, gid)) = options.owner {
+            entry.uid = uid;
+            entry.gid = gid;
         }
         let below = clean(&entry.path)?;
         let below = below.get(options.strip..).unwrap_or_default();

@@ -55,8 +55,13 @@ struct Caller {
 
 impl Copies {
     pub fn new(disk: Volumes, tcp: Tcp) -> Self {
-        let (node, grants, offers, fetched) = Default::default();
-        Self { disk, caller: Caller { tcp, node }, grants, offers, fetched }
+        Self {
+            disk,
+            caller: Caller { tcp, node: Default::default() },
+            grants: Default::default(),
+            offers: Default::default(),
+            fetched: Default::default(),
+        }
     }
 
     pub fn serve_peers(self: Arc<Self>, node: NodeId, address: IpAddr) -> impl Future<Output = ()> + use<> {

@@ -76,8 +76,16 @@ struct Volume {
 
 impl Volumes {
     pub fn new(node: Arc<FakeNode>, machine: IpAddr) -> Self {
-        let (starts, volumes, found, standbys, contacts, created) = Default::default();
-        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys, contacts, created }))
+        Self(Arc::new(Disk {
+            node,
+            machine,
+            starts: Default::default(),
+            volumes: Default::default(),
+            found: Default::default(),
+            standbys: Default::default(),
+            contacts: Default::default(),
+            created: Default::default(),
+        }))
     }
 
     pub fn names(&self) -> Vec<String> {

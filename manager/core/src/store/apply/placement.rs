@@ -30,7 +30,8 @@ impl State {
             }
         }
         let mut extra = self.extra_of(task.handle());
-        (extra.error, extra.codes.reason) = Default::default();
+        extra.error = Default::default();
+        extra.codes.reason = Default::default();
         let mut address6 = None;
         for (network, nets) in addresses {
             let mut further = Vec::new();

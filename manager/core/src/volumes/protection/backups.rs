@@ -99,8 +99,17 @@ fn prepare<'a>(
     group.records.iter().try_for_each(|member| check_member(state, member))?;
     let hooks = if verification.is_none() { hooks(group.services()) } else { Vec::new() };
     let target = targets::find(state, target)?.name.clone();
-    let (moment, stack, live) = Default::default();
-    Ok((group.records, BackupRun { sequence, target, requested: false, verification, hooks, moment, stack, live }))
+    let run = BackupRun {
+        sequence,
+        target,
+        requested: false,
+        verification,
+        hooks,
+        moment: Default::default(),
+        stack: None,
+        live: Default::default(),
+    };
+    Ok((group.records, run))
 }
 
 /// Adds to a scheduled run the other volumes of its stack that have the same schedule and can be saved now.

@@ -8,7 +8,7 @@ use crate::model::route::{self, Route};
 fn routes(address: &str, options: &str) -> Result<Vec<Route>, String> {
     let options = options.split('|').filter_map(|pair| pair.split_once('='));
     let options = options.map(|(name, value)| (format!("{ROUTE_LABEL}.{name}"), value.to_owned()));
-    route::read(&Labels::from_iter(options.chain([(ROUTE_LABEL.into(), address.into())])))
+    route::read(&options.chain([(ROUTE_LABEL.into(), address.into())]).collect::<Labels>())
         .map_err(|error| error.to_string())
 }
 
