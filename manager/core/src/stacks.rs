@@ -1,5 +1,15 @@
 //! Settles a stack: plans, executes the steps, and plans again. The leader and the tests both use [`settle`], and
 //! differ only in the [`Executor`].
+//!
+//! 1. The planner of the stack plans. A plan without steps ends the round.
+//! 2. The steps are executed in their order. Neighbouring steps that are independent may run at the same time.
+//! 3. If any step has succeeded, the stack is planned again.
+//! 4. If none has, the refusals are reported, and the stack is tried again after a pause.
+//!
+//! Guarantees:
+//! - A refusal is reported only when no other step succeeds, because another step may remove its cause. Transient
+//!   errors, such as a change of the leader, are never reported.
+//! - A round has a limited number of plans, so it ends even if the stack never settles.
 
 use std::mem::discriminant;
 use std::pin::pin;

@@ -1,4 +1,12 @@
 //! Tries the steps of a release on a copy of the state.
+//!
+//! Each step passes the same admission as on the leader, and is then applied to the copy by the store's own rules. So
+//! a step sees the effects of the steps before it.
+//!
+//! Guarantees:
+//! - The cluster's state is never changed, and a refused step leaves the copy as it was.
+//! - No planner runs on the copy, so it gains no tasks. A step that passes here may still be refused later, if the
+//!   cluster has changed in the meantime.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! the plan of a release ----------> trial ---> admission ---------> a copy of the store
 //! ```
 //!
+//! For a service, admission checks the spec by itself, resolves its networks, and checks its addresses, ports, files
+//! and routes against the state. It returns the changes for the store, and writes nothing. [`review`] finds warnings
+//! about an admitted change, and never refuses it.
+//!
 //! Admission refuses only what a change adds, so that a stored object can still be scaled and removed. The store checks
 //! again for anything that two concurrent changes could both take.
 

@@ -1,8 +1,13 @@
 //! Allocates VXLAN identifiers and subnets of networks, virtual addresses and published ports of services, and
 //! addresses of tasks.
 //!
-//! It is one planner with one key, because all decisions compete for the same pools. Each allocation is checked again
-//! where it is applied. A task leaves the state new only when it has every address that its spec requires.
+//! It is one planner with one key, because all decisions compete for the same pools. A plan serves the networks first,
+//! then the services, then the new tasks. What needs an allocation that is not stored yet waits for a later plan.
+//!
+//! Guarantees:
+//! - The store checks each allocation again when it applies it, so a plan on an older state cannot allocate twice.
+//! - A task leaves the state new only when it has every address that its spec requires.
+//! - A task that cannot get an address records the reason, and does not block the other tasks.
 
 mod backlog;
 pub(crate) mod owners;

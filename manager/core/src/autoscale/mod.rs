@@ -1,7 +1,18 @@
 //! The planner for what depends on measurements: the number of a service's tasks, its [`canary`], and the verdict
 //! on its [`answers`].
 //!
-//! Only its decisions go through Raft. Each is recorded in the service, with its figures, and so becomes an event.
+//! The dispatcher adds what nodes measure to [`Reports`]. A plan for a service then asks these questions in order, and
+//! ends at the first decision:
+//!
+//! 1. What do the answers of the service say about its update?
+//! 2. Does its stack go to sleep, or wake up?
+//! 3. Does its canary advance, or fail?
+//! 4. Does its load need another number of tasks?
+//!
+//! Guarantees:
+//! - Only decisions go through Raft. Each is recorded in the service, with its figures, and so becomes an event.
+//! - Measurements are in the leader's memory only. A new leader has none, and waits before it scales down.
+//! - Scaling is not an update: it keeps the previous spec, and does not restart a canary.
 
 pub mod answers;
 pub mod canary;

@@ -1,4 +1,14 @@
 //! The managers' part of the gateway: what nodes are sent for it, and when its hosts need certificates.
+//!
+//! 1. [`check`] and [`check_settings`] refuse routes and settings that the cluster cannot serve.
+//! 2. [`orders`] derives what a node's gateway is sent: its settings, the routes and the certificates.
+//! 3. [`renewal`] names the next step for a host's certificate. The leader takes that step, and stores its result.
+//! 4. [`status`] describes routes and certificates for clients.
+//!
+//! Guarantees:
+//! - Nothing here contacts an authority or a DNS server. An open order and the time of the next attempt are in the
+//!   host's record, so a new leader continues from them.
+//! - Renewal leaves an unreadable record alone, because it may hold a key that is in use.
 
 pub mod dns;
 mod error;

@@ -1,9 +1,21 @@
 //! Decides which tasks a service has: the desired number, with the spec in force, and a replacement for each task that
 //! exits.
 //!
-//! [`plan`] decides for one service. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts
-//! as a slot of a global service. The number of slots and the pace of an update are decided over all slots
-//! (`replicated`, `global`, [`job`], `update`, and `paced` for the workloads of Kubernetes).
+//! [`plan`] decides for one service, in this order:
+//!
+//! 1. A removed service loses its tasks, and then its record.
+//! 2. After a failover of its data, the stack is rebooted (`reboot`).
+//! 3. A new spec waits for its dependencies and its pre-deploy steps (`clearance`). Meanwhile, a service that is not a
+//!    job keeps the tasks of its previous spec.
+//! 4. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts as a slot of a global service.
+//! 5. The number of slots and the pace of an update are decided over all slots (`replicated`, `global`, [`job`],
+//!    `update`, and `paced` for the workloads of Kubernetes).
+//!
+//! Guarantees:
+//! - The desired state of a task only moves forward.
+//! - A new task names the newest task of its slot. The store refuses it if the slot has got another task since, so a
+//!   plan on an older state cannot fill a slot twice.
+//! - Each wait is computed from the state and the present time, so a new leader continues it.
 
 pub mod clearance;
 pub mod departure;

@@ -1,6 +1,10 @@
 //! Pure functions that decide where a task can run. The scheduler, the orchestrator and the planners of volumes all use
 //! this module, and it imports none of them.
 //!
+//! A caller first filters the nodes by the spec, by free resources, by affinity and by the location of the data. It
+//! then ranks the nodes that are left. Nothing is reserved in the store: an answer holds for the version of the state
+//! that was read, and the store checks the node again when a task is assigned to it.
+//!
 //! | question | answer |
 //! |---|---|
 //! | Does a node suit a spec, whatever runs there? | [`filter`], [`skep_proto::model::constraint`] |

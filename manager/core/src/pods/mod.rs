@@ -1,4 +1,11 @@
 //! Tasks as the pods of Kubernetes, for affinity and disruption budgets, which select them by labels. Pure.
+//!
+//! A caller reads a [`Namespace`] from its document, finds the workload of a service in it, and asks for the
+//! [`labels`] of a slot.
+//!
+//! Guarantees:
+//! - A namespace with an unreadable document is not skipped: [`Namespace::closed`] stands in for it.
+//! - A pod of an earlier spec keeps the labels of its own template.
 
 use skep_proto::model::document::Kind;
 use skep_proto::model::kube::namespace::{Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, Workload};

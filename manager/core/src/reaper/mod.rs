@@ -1,5 +1,12 @@
-//! Deletes what is no longer needed: removed tasks, the history of slots beyond its limit, removed networks, and tasks
-//! of nodes that are lost for good.
+//! Deletes what is no longer needed: removed tasks, the history of slots beyond its limit, and removed networks.
+//!
+//! A plan for a service deletes the oldest tasks of its history. A plan for the cluster deletes removed tasks and
+//! networks, and marks the tasks of nodes that have been away for 24 hours as orphaned.
+//!
+//! Guarantees:
+//! - Only a dead task is deleted, and only if it has not changed since the plan read it.
+//! - A network is deleted only when none of its addresses is in use.
+//! - The task of a member is never orphaned here, because no length of time proves that it has stopped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

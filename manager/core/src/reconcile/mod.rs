@@ -3,6 +3,14 @@
 //! A planner reads one version of the state and returns the changes that bring it closer to the desired one. Its
 //! [`Runner`] proposes them and plans again. An event only names a key to plan again, so that start-up, failover and
 //! normal operation use the same code.
+//!
+//! A key enters the planner's [`Queue`] at the start, when a change touches it, when [`Wakes`] names it, and at the
+//! time that its last [`Plan`] has asked for.
+//!
+//! Guarantees:
+//! - A key is in at most one round at a time. If it is touched during its round, it is planned again afterwards.
+//! - Every key is queued again after each [`SWEEP`], so a missed event only delays a plan.
+//! - On the leader, a panic in the plan of one key does not stop the other keys ([`isolate`]).
 
 mod queue;
 mod wakes;

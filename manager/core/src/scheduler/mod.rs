@@ -3,6 +3,12 @@
 //! Tasks of one spec are placed as a batch. The filters of [`crate::placement`] select the nodes that can take a task,
 //! and a heap distributes the tasks evenly over them. If no node fits, the numbers of nodes that each filter
 //! refused explain why. A `window` limits the rate to what the nodes accept.
+//!
+//! Guarantees:
+//! - The store checks the node's state, its resources and its host ports again when it applies an assignment, so a plan
+//!   on an older state cannot overbook a node.
+//! - A quarter of the window goes to the newest specs, so a replacement does not wait for a whole burst of tasks.
+//! - A panic while one spec is placed becomes the explanation of that spec, and does not stop the others.
 
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,15 @@
 //!
 //! [`State::apply`] is its only writer. It is deterministic and never fails: a change that is not possible returns a
 //! [`Refusal`].
+//!
+//! It applies the groups of an entry in order, and notes in [`Touched`] what they have changed. Readers keep the
+//! version that they hold. [`State::after`] tries a group on a copy.
+//!
+//! Guarantees:
+//! - The same entries give the same state on every manager, and in every later release (`rules`).
+//! - A group is applied completely or not at all.
+//! - The time of the state never goes back, whatever the clock of an entry's proposer said.
+//! - A group that repeats a recent request of a client is not applied again, and gets the first outcome.
 
 mod addresses;
 mod apply;

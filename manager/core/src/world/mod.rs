@@ -1,5 +1,14 @@
 //! A cluster in memory for tests: the real store, the leader's planners, and a clock that the test moves. Its agents
 //! act at once, unless the test brings its own.
+//!
+//! A test changes the cluster, and calls [`World::settle`]. That runs the planners, the agents and the planners of
+//! stacks in rounds, until none of them has anything left to do. [`World::react`] plans only the keys that are due, as
+//! the leader does, and runs no agent.
+//!
+//! Guarantees:
+//! - Ids come from a counter and a seeded generator, so a test takes the same course each time.
+//! - Every entry is encoded and decoded before it is applied, as in the log.
+//! - Planners that never settle cause a panic, and not an endless loop.
 #![allow(clippy::unwrap_used, reason = "only tests use it")]
 
 mod planners;
