@@ -46,9 +46,9 @@ fn parse_base36(text: &str) -> Result<u128, ParseIdError> {
     })
 }
 
-/// The range (inclusive) of 128-bit ids whose text starts with `prefix`; `None` if there are none. Ids sort in the same
-/// order as text and as numbers, so a prefix corresponds to a range.
-pub fn prefix_range(prefix: &str) -> Option<(u128, u128)> {
+/// The range of 128-bit ids whose text starts with `prefix`; `None` if there are none. Ids sort in the same order as
+/// text and as numbers, so a prefix corresponds to a range.
+pub fn prefix_range(prefix: &str) -> Option<std::ops::RangeInclusive<u128>> {
     if prefix.len() > ID_LEN || !prefix.is_ascii() {
         return None;
     }
@@ -60,7 +60,7 @@ pub fn prefix_range(prefix: &str) -> Option<(u128, u128)> {
         Err(ParseIdError::Overflow) => u128::MAX,
         Err(_) => return None,
     };
-    Some((low, high))
+    Some(low..=high)
 }
 
 macro_rules! cluster_id {
@@ -277,10 +277,10 @@ mod tests {
             #[test]
             fn a_prefix_corresponds_to_the_range_of_its_ids(id: u128, len in 0usize..=ID_LEN, other: u128) {
                 let text = TaskId(id).to_string();
-                let (low, high) = prefix_range(&text[..len]).unwrap();
-                prop_assert!((low..=high).contains(&id));
+                let range = prefix_range(&text[..len]).unwrap();
+                prop_assert!(range.contains(&id));
                 let matches = TaskId(other).to_string().starts_with(&text[..len]);
-                prop_assert_eq!((low..=high).contains(&other), matches);
+                prop_assert_eq!(range.contains(&other), matches);
             }
 
             #[test]

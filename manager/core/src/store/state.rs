@@ -209,10 +209,10 @@ impl State {
     /// Ids of tasks that start with `prefix`, in the order of their first 32 bits.
     pub fn task_ids_by_prefix(&self, prefix: &str) -> impl Iterator<Item = TaskId> + '_ {
         let range = prefix_range(prefix);
-        range.into_iter().flat_map(move |(low, high)| {
-            let candidates = self.derived.ids.range((top_bits(low), 0)..=(top_bits(high), u32::MAX));
+        range.into_iter().flat_map(move |range| {
+            let candidates = self.derived.ids.range((top_bits(*range.start()), 0)..=(top_bits(*range.end()), u32::MAX));
             let ids = candidates.filter_map(|(_, handle)| self.rows.get(*handle)).map(|row| row.id);
-            ids.filter(move |id| (low..=high).contains(&id.0))
+            ids.filter(move |id| range.contains(&id.0))
         })
     }
 

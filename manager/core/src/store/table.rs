@@ -199,7 +199,7 @@ impl<T: Object> Table<T> {
     /// Objects whose id starts with `prefix`, in the order of their ids.
     pub fn by_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<T>> + '_ {
         let range = prefix_range(prefix);
-        let found = range.into_iter().flat_map(|(low, high)| self.ids.range(low..=high));
+        let found = range.into_iter().flat_map(|range| self.ids.range(range));
         found.filter_map(|(_, handle)| self.at(*handle))
     }
 
