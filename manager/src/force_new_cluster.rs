@@ -119,7 +119,10 @@ fn membership(config: &Config) -> ManagerMembership {
 
 /// The entries that make this node, which has a record, the only manager.
 fn entries(state: &State, config: &Config) -> Result<(Vec<Vec<Change>>, Vec<Dropped>), ManagerError> {
-    let own = state.nodes().get(config.node).filter(|_| state.cluster().is_some());
+    if state.cluster().is_none() {
+        return Err(ManagerError::NoState);
+    }
+    let own = state.nodes().get(config.node);
     let mut own = (**own.ok_or(ManagerError::NoState)?).clone();
     own.manager = Some(membership(config));
     own.spec.role = NodeRole::Manager;
@@ -187,9 +190,9 @@ async fn write(
             return Err(ManagerError::NewCluster(refusal.to_string()));
         }
     }
-    let me = (config.raft_id, Peer { address: config.advertise.to_string(), node_id: config.node.to_string() });
+    let me = Peer { address: config.advertise.to_string(), node_id: config.node.to_string() };
     let cluster = config.cluster.0.to_be_bytes();
-    let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, me).await;
+    let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, config.raft_id, me).await;
     written.map_err(|source| ManagerError::Directory { dir: config.dir.clone(), source })
 }
 

@@ -158,7 +158,7 @@ impl Control {
         let has_stayed =
             targets::find(before, &target.name).is_ok_and(|known| targets::is_same_place(&known.place, &target.place));
         let mut missing = BTreeSet::new();
-        for (repository, id) in last_backups::in_target(before, &target.name) {
+        for last_backups::LastBackup { repository, id } in last_backups::in_target(before, &target.name) {
             let access = targets::access_to(before, target, &repository).map_err(to_control_error)?;
             let listed = self.parts.repositories.list(&access, &id).await;
             if !listed.map_or(has_stayed, |catalog| catalog.backups.iter().any(|backup| backup.id == id)) {
@@ -198,7 +198,10 @@ fn repository(state: &State, volume: Option<&str>, target: &str) -> Result<Repos
         Some(name) => (repository_of(name), state.volumes_named(name).first().map(|v| backups::target_of(state, v))),
         None => (STATE_REPOSITORY.into(), state.cluster().and_then(|c| Some(c.state_backups.as_ref()?.target.clone()))),
     };
-    let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
+    let target = match usual {
+        Some(usual) if target.is_empty() => usual,
+        _ => target.to_owned(),
+    };
     targets::access(state, &target, &path).map_err(to_control_error)
 }
 

@@ -36,7 +36,7 @@ pub struct ChangeRouter {
 }
 
 /// What a session compares with what it has sent.
-pub struct Step {
+pub struct SessionStep {
     pub directory: Arc<Directory>,
     pub dirty: DirtyKeys,
     pub subscriptions: SubscriptionChanges,
@@ -90,15 +90,19 @@ impl ChangeRouter {
         }
     }
 
-    pub fn begin_step(&mut self, session: SessionId, cell: &DirtyCell, assignments: &mut AssignmentSet) -> Step {
+    pub fn begin_step(&mut self, session: SessionId, cell: &DirtyCell, assignments: &mut AssignmentSet) -> SessionStep {
         let directory = self.directory();
         let dirty = cell.take();
         let subscriptions = assignments.update_subscriptions(&directory, &dirty);
-        let resumed = subscriptions.added.iter().filter(|_| dirty.all).filter_map(|topic| topic.owner());
-        let draining = resumed.flat_map(|owner| directory.draining(owner)).collect();
-        let released = self.routing.subscribe(session, (&subscriptions.added, &subscriptions.removed), draining);
+        let draining = if dirty.all {
+            let resumed = subscriptions.added.iter().filter_map(|topic| topic.owner());
+            resumed.flat_map(|owner| directory.draining(owner)).collect()
+        } else {
+            Vec::new()
+        };
+        let released = self.routing.subscribe(session, &subscriptions.added, &subscriptions.removed, draining);
         self.wake(released);
-        Step { directory, dirty, subscriptions, serial: self.routing.serial() }
+        SessionStep { directory, dirty, subscriptions, serial: self.routing.serial() }
     }
 
     /// See [`Routing::record_step`].

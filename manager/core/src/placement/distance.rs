@@ -20,7 +20,7 @@ use skep_proto::model::{Labels, NodeId, Service, ServiceMode, Timestamp};
 
 use super::targets::Targets;
 use super::{holder, mounts};
-use crate::pods;
+use crate::pods::{self, WorkloadPosition};
 use crate::store::{ServiceRef, State, TaskRow};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -37,8 +37,7 @@ pub(crate) struct Pod {
 pub(crate) struct Distance<'a> {
     state: &'a State,
     namespaces: Vec<Namespace>,
-    /// The positions of the namespace and of the workload in it.
-    workloads: BTreeMap<ServiceRef, (usize, usize)>,
+    workloads: BTreeMap<ServiceRef, WorkloadPosition>,
     /// Pods that are on their way to a node.
     expected: Vec<(Pod, NodeId)>,
 }
@@ -68,7 +67,9 @@ impl<'a> Distance<'a> {
         for (outer, namespace) in namespaces.iter().enumerate() {
             for (inner, workload) in namespace.workloads.iter().enumerate() {
                 let service = state.services().named(&workload.service).filter(|service| !service.pending_delete);
-                workloads.extend(service.and_then(|own| Some((state.services().reference(own.id)?, (outer, inner)))));
+                if let Some(reference) = service.and_then(|own| state.services().reference(own.id)) {
+                    workloads.insert(reference, WorkloadPosition { namespace: outer, workload: inner });
+                }
             }
         }
         Self { state, namespaces, workloads, expected: Vec::new() }
@@ -92,7 +93,10 @@ impl<'a> Distance<'a> {
         let own_volumes = volumes(own, pod.slot);
         for reference in self.workloads.keys().copied() {
             let terms = self.terms(pod.service, reference);
-            let Some(other) = state.services().lookup(reference).filter(|_| !terms.is_empty()) else { continue };
+            if terms.is_empty() {
+                continue;
+            }
+            let Some(other) = state.services().lookup(reference) else { continue };
             for (peer, id) in self.places(reference, other).into_iter().filter(|(peer, _)| *peer != pod) {
                 let Some(node) = state.nodes().get(id) else { continue };
                 let labels = placement::labels(node);
@@ -132,8 +136,9 @@ impl<'a> Distance<'a> {
     }
 
     fn workload(&self, service: ServiceRef) -> Option<(&Namespace, &Workload)> {
-        let (outer, inner) = *self.workloads.get(&service)?;
-        Some((&self.namespaces[outer], &self.namespaces[outer].workloads[inner]))
+        let position = self.workloads.get(&service)?;
+        let namespace = &self.namespaces[position.namespace];
+        Some((namespace, &namespace.workloads[position.workload]))
     }
 
     /// Returns the nodes of a service's pods. A member counts as being on the node that has or is getting its volume,
@@ -148,7 +153,8 @@ impl<'a> Distance<'a> {
         };
         for (_, row) in state.rows_of_service(reference).filter(|(_, row)| !row.is_step()) {
             let home = if u64::from(row.slot) <= members { home(state, service, row.slot) } else { None };
-            let own = row.node.filter(|_| row.is_live() && row.occupies_node()).and_then(|at| state.nodes().lookup(at));
+            let is_placed = row.is_live() && row.occupies_node();
+            let own = if is_placed { row.node.and_then(|at| state.nodes().lookup(at)) } else { None };
             let node = home.map(|(_, node)| node).or(own.map(|node| node.id));
             places.extend(node.map(|node| (Pod { service: reference, slot: row.slot }, node)));
         }

@@ -1,6 +1,10 @@
 //! Pure functions that decide where a task can run. The scheduler, the orchestrator and the planners of volumes all use
 //! this module, and it imports none of them.
 //!
+//! A caller first filters the nodes by the spec, by free resources, by affinity and by the location of the data. It
+//! then ranks the nodes that are left. Nothing is reserved in the store: an answer holds for the version of the state
+//! that was read, and the store checks the node again when a task is assigned to it.
+//!
 //! | question | answer |
 //! |---|---|
 //! | Does a node suit a spec, whatever runs there? | [`filter`], [`skep_proto::model::constraint`] |
@@ -59,13 +63,19 @@ pub fn preferred_node(state: &State, service: ServiceRef, version: u64, now: Tim
 
 /// Whether a task that finds no node would fit on the node of an earlier task of its slot if the earlier task stopped.
 /// A task that runs beside the earlier task must find resources of its own, and can only take over the host-mode ports.
-pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), starts_after: bool) -> bool {
+pub fn needs_room_of(
+    state: &State,
+    task: &TaskRow,
+    earlier_handle: u32,
+    earlier: &TaskRow,
+    starts_after: bool,
+) -> bool {
     let is_refused = task.state == TaskState::Pending
         && task.service.is_some_and(|service| {
             let of_task = state.reference(task.id).and_then(|task| state.reason(task.handle()));
             state.explanation(service, task.spec_version).is_some() || of_task.is_some()
         });
-    let (Some(spec), Some(node), true) = (state.spec_of(task), earlier.1.node, is_refused) else { return false };
+    let (Some(spec), Some(node), true) = (state.spec_of(task), earlier.node, is_refused) else { return false };
     let mut cache = Cache::default();
     cache.refresh(state);
     let mut columns = Columns::of(state, &cache);
@@ -80,8 +90,11 @@ pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), st
     if spec.task.placement.max_replicas == 0 && fits(&columns, neighbours.as_ref()) {
         return false;
     }
-    columns.without(node.handle(), earlier.0, state.spec_of(earlier.1).filter(|_| starts_after));
-    neighbours.iter_mut().for_each(|all| all.remove(earlier.0));
+    let released = if starts_after { state.spec_of(earlier) } else { None };
+    columns.without(node.handle(), earlier_handle, released);
+    if let Some(all) = &mut neighbours {
+        all.remove(earlier_handle);
+    }
     fits(&columns, neighbours.as_ref())
 }
 

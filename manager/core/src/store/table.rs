@@ -199,7 +199,7 @@ impl<T: Object> Table<T> {
     /// Objects whose id starts with `prefix`, in the order of their ids.
     pub fn by_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<T>> + '_ {
         let range = prefix_range(prefix);
-        let found = range.into_iter().flat_map(|(low, high)| self.ids.range(low..=high));
+        let found = range.into_iter().flat_map(|range| self.ids.range(range));
         found.filter_map(|(_, handle)| self.at(*handle))
     }
 
@@ -272,13 +272,13 @@ impl<T: Object> Table<T> {
         (T::Ref::new(handle, generation), xor ^ hash)
     }
 
-    /// Deletes an object. Returns its reference, the object, and the value by which the digest changes (XOR).
-    pub(super) fn remove(&mut self, id: u128) -> Option<(T::Ref, Arc<T>, u64)> {
+    /// Deletes an object. Returns its reference, and the value by which the digest changes (XOR).
+    pub(super) fn remove(&mut self, id: u128) -> Option<(T::Ref, u64)> {
         let handle = self.ids.remove(&id)?;
         let slot = self.slots.remove(&handle).expect("an indexed id has a slot");
         self.drop_name(&slot.value, handle);
         self.free.insert(handle, slot.generation.saturating_add(1));
-        Some((T::Ref::new(handle, slot.generation), slot.value, slot.hash))
+        Some((T::Ref::new(handle, slot.generation), slot.hash))
     }
 
     fn drop_name(&mut self, old: &T, handle: u32) {

@@ -27,7 +27,7 @@ pub struct Slot {
 
 /// Tasks with the same value follow each other: the slot, and for global services the node.
 pub fn place_of(task: &Task) -> (u32, Option<NodeId>) {
-    (task.slot, task.node.filter(|_| task.slot == 0))
+    (task.slot, if task.slot == 0 { task.node } else { None })
 }
 
 /// Whether the task runs, or is to run.
@@ -48,7 +48,7 @@ fn fails_in_place(task: &Task, now: Timestamp, ahead: Duration) -> bool {
 }
 
 /// Whether the slots of these tasks stay as they are at `now`.
-pub fn is_settled(tasks: &Tasks, (now, ahead): (Timestamp, Duration)) -> bool {
+pub fn is_settled(tasks: &Tasks, now: Timestamp, ahead: Duration) -> bool {
     tasks.last_failure.is_none_or(|at| now.since(at.after(ahead)) >= RECENT)
 }
 
@@ -58,7 +58,8 @@ pub fn of_service(
     tasks: &Tasks,
     nodes: &HashMap<NodeId, usize>,
     wanted: bool,
-    (now, ahead): (Timestamp, Duration),
+    now: Timestamp,
+    ahead: Duration,
 ) -> Vec<Slot> {
     let mut slots = Vec::new();
     let mut at = 0;

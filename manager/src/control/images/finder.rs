@@ -83,7 +83,10 @@ impl Found {
         reachable: Option<&BTreeSet<NodeId>>,
     ) -> OfferedImage {
         let peer = |node: &NodeId| {
-            let address = *self.addresses.get(node).filter(|_| reachable.is_none_or(|nodes| nodes.contains(node)))?;
+            if reachable.is_some_and(|nodes| !nodes.contains(node)) {
+                return None;
+            }
+            let address = *self.addresses.get(node)?;
             Some(ImagePeer { node: node.to_string(), address })
         };
         let mut rng = rand::rng();
@@ -106,7 +109,8 @@ impl Finder {
         remote: &dyn RemoteImages,
         state: &State,
         reference: &str,
-        (node, may_pull): (NodeId, bool),
+        node: NodeId,
+        may_pull: bool,
     ) -> Option<Found> {
         let deadline = Instant::now() + PULL;
         let puller = may_pull.then_some(node);

@@ -79,9 +79,9 @@ fn replace_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Resu
 fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     if let Kind::Sparse(pieces) = &entry.kind {
-        for (offset, length) in pieces {
-            file.seek(SeekFrom::Start(*offset))?;
-            io::copy(&mut content.take(*length), &mut file)?;
+        for piece in pieces {
+            file.seek(SeekFrom::Start(piece.offset))?;
+            io::copy(&mut content.take(piece.length), &mut file)?;
         }
         file.set_len(entry.size)?;
     } else {
@@ -93,7 +93,9 @@ fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result
 fn set_metadata(file: &File, entry: &Entry) -> io::Result<()> {
     let time =
         u64::try_from(entry.mtime.0).ok().and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
-    time.into_iter().try_for_each(|time| file.set_modified(time))?;
+    if let Some(time) = time {
+        file.set_modified(time)?;
+    }
     file.set_permissions(Permissions::from_mode(entry.mode & 0o777))
 }
 
