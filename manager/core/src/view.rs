@@ -223,7 +223,7 @@ pub fn task_counts(service: &Service, state: &State) -> TaskCounts {
     let is_job = service.spec.mode.is_job();
     let restart = service.spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default();
     let may_complete = is_job || restart != skep_proto::model::task::RestartCondition::Any;
-    let reference = state.services().reference(service.id).filter(|_| may_complete);
+    let reference = if may_complete { state.services().reference(service.id) } else { None };
     let completed = |r| {
         let rows = state.rows_of_service(r);
         rows.filter(|(_, row)| row.spec_version == service.iteration() && row.has_completed()).count() as u64
@@ -231,8 +231,8 @@ pub fn task_counts(service: &Service, state: &State) -> TaskCounts {
     // A task on a lost node stays live in a global service, and beside its standby, but whether it runs is unknown.
     let is_global = service.spec.mode == ServiceMode::Global;
     let may_have_lost = is_global || (!is_job && u64::from(count.live) > desired);
-    let rows = state.services().reference(service.id).filter(|_| may_have_lost).into_iter();
-    let rows = rows.flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
+    let with_lost = if may_have_lost { state.services().reference(service.id) } else { None };
+    let rows = with_lost.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
     let is_lost = |row: &&TaskRow| row.is_live() && !row.is_step() && must_move(state, row) == Some(MustMove::Lost);
     let lost: Vec<_> = rows.filter(is_lost).into_iter().collect();
     let restarting = if service.spec.task.restarts_in_place { state.services().reference(service.id) } else { None };

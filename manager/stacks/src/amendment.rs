@@ -32,7 +32,7 @@ pub(crate) fn of(state: &dyn ClusterState, stack: &str) -> Result<Amendment, Sta
     let history = crate::revisions::history(state, stack)?;
     let Some((last, present)) = history.last().zip(history.last_wanted()) else { return Ok(Amendment::default()) };
     let before = present.sources.as_deref().ok_or_else(|| needs_apply("the last release has not kept its files"))?;
-    let stored = Variables::from_iter(state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)));
+    let stored: Variables = state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)).collect();
     // The services may still have the values from before a release that has failed.
     let good = history.revisions.iter().rfind(|one| !one.failed).and_then(|one| one.wanted.sources.as_deref());
     let earlier = [before].into_iter().chain(good).map(|sources| &sources.stored);

@@ -13,7 +13,6 @@ use skep_docker_json::time::rfc3339;
 use skep_manifest::reader::is_stack_name;
 use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::stack::plan::Refusal;
-use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{NetworkSpec, ServiceSpec};
 use skep_wire::convert::{WireForm, encode};
@@ -36,8 +35,9 @@ pub fn check(request: &Request) -> Result<(), StackError> {
     if !is_stack_name(name) {
         return invalid(format!("{name:?} is not a valid name of a stack"));
     }
-    let checked = request.wanted.directives.protection.iter().try_for_each(Policy::check);
-    checked.map_err(|error| StackError::Invalid(error.to_string()))?;
+    if let Some(policy) = &request.wanted.directives.protection {
+        policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
+    }
     if services.len() > MAX_SERVICES {
         let count = services.len();
         return invalid(format!("the files have {count} services, the limit is {MAX_SERVICES}: apply them in parts"));

@@ -126,7 +126,9 @@ impl StackLimit {
         let check = || {
             unless(self.has(&wanted.name), || format!("the stack {}", wanted.name))?;
             unless(!wanted.has_manifests(), || "Kubernetes manifests: use a Compose file".into())?;
-            request.unattended.iter().try_for_each(|builds| scope.builds(builds))?;
+            if let Some(builds) = &request.unattended {
+                scope.builds(builds)?;
+            }
             wanted.external_networks.iter().try_for_each(|name| scope.network_name(name))?;
             wanted.networks.iter().try_for_each(|(name, spec)| scope.network(name, spec))?;
             wanted.files.iter().try_for_each(|file| scope.file_name(file.kind, &file.name))?;
@@ -282,7 +284,9 @@ impl<'a> Scope<'a> {
             if !self.decides_protection() {
                 Copies::of(&spec).into_iter().try_for_each(|copies| self.claim(&Claim::Copies(copies)))?;
             }
-            storage.iter().try_for_each(|storage| self.storage(storage))?;
+            if let Some(storage) = storage {
+                self.storage(storage)?;
+            }
             self.task(task)
         };
         check().map_err(|what| format!("{what} (service {name})"))
@@ -368,8 +372,12 @@ impl<'a> Scope<'a> {
         unless(digits.len() >= 12 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()), || {
             format!("the image {image}, which may be the beginning of any image's id: add its tag")
         })?;
-        privileges.iter().try_for_each(|asked| self.privileges(asked))?;
-        host_options.iter().try_for_each(|asked| self.host_options(asked))?;
+        if let Some(asked) = privileges {
+            self.privileges(asked)?;
+        }
+        if let Some(asked) = host_options {
+            self.host_options(asked)?;
+        }
         unless(pod.iter().all(|pod| pod.details.is_none()), || "the settings of a pod".into())?;
         for key in sysctls.keys().filter(|key| !key.starts_with("net.")) {
             self.or_right(Kind::Sysctl, key, Err(format!("the sysctl {key}")))?;
@@ -412,8 +420,12 @@ impl<'a> Scope<'a> {
         let VolumeOptions { labels, driver, no_copy: _, subpath: _, scratch: _, pinned: _, gid: _, files } =
             mount.volume.clone().unwrap_or_default();
         self.labels(&labels)?;
-        files.iter().try_for_each(|files| self.sent_files(files))?;
-        driver.iter().try_for_each(|driver| self.volume_driver(&mount.source, driver))?;
+        if let Some(files) = &files {
+            self.sent_files(files)?;
+        }
+        if let Some(driver) = &driver {
+            self.volume_driver(&mount.source, driver)?;
+        }
         if mount.source.is_empty() {
             return Ok(());
         }

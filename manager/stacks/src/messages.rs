@@ -68,7 +68,9 @@ impl Request {
         let credentials = stack.parts.services.iter().filter_map(|service| {
             let mut all = Credentials::default();
             for container in &service.spec.task.containers {
-                container.registry_auth.iter().for_each(|auth| all.insert(&container.image, auth));
+                if let Some(auth) = &container.registry_auth {
+                    all.insert(&container.image, auth);
+                }
             }
             (!all.is_empty()).then(|| (service.spec.annotations.name.clone(), all.header()))
         });

@@ -24,7 +24,8 @@ fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
     let task = &service.spec.task;
     let first = task.networks.first().and_then(|first| state.network(first.target.parse().ok()?));
     // An export describes a service of kubectl by its spec alone.
-    let details = PodDetails::of_task(task).filter(|_| !service.spec.annotations.labels.contains_key(DOCUMENT_LABEL));
+    let details =
+        if service.spec.annotations.labels.contains_key(DOCUMENT_LABEL) { None } else { PodDetails::of_task(task) };
     let model = details.map_or(Model::Docker, |_| Model::Kubernetes {
         has_shared_address: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
         has_termination_messages: true,

@@ -131,7 +131,10 @@ fn ended(mut stack: Stack) -> Stack {
 /// # Errors
 /// Those of the store.
 pub async fn end_with_last_revision(control: &dyn ControlPlane, labels: &Labels) -> Result<(), StackError> {
-    let (Some(stack), true) = (labels.get(STACK_LABEL), labels.contains_key(REVISION_LABEL)) else { return Ok(()) };
+    if !labels.contains_key(REVISION_LABEL) {
+        return Ok(());
+    }
+    let Some(stack) = labels.get(STACK_LABEL) else { return Ok(()) };
     let state = control.current_state().await?;
     let remains = state.services().iter().any(|one| !one.pending_delete && one.spec.annotations.is_of(stack))
         || skep_backend::release::has_history(&*state, stack);
@@ -180,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_restore_brings_back_no_right_that_was_revoked() {
-        let rights = |text: &str| Rights::from_iter(text.split_whitespace().map(|right| right.parse().unwrap()));
+        let rights = |text: &str| text.split_whitespace().map(|right| right.parse().unwrap()).collect::<Rights>();
         let saved = Stack { rights: rights("option:privileged port:80"), ..Stack::new("shop") };
         let revoke = SettingsChange { revoke: rights("option:privileged"), ..SettingsChange::default() };
         let removed = Stack { rights: Rights::new(), ..revoke.apply(saved.clone()).unwrap() };

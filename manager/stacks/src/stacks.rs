@@ -95,7 +95,9 @@ impl Stacks {
             .compute(move |state| {
                 let mut request = request;
                 decide::check(&request)?;
-                limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
+                if let Some(limit) = &limit {
+                    limit.check_stack(&request.wanted.name)?;
+                }
                 crate::previews::shape(&mut request, state)?;
                 request.wanted.sources.iter_mut().for_each(|sources| sources.is_limited |= limit.is_some());
                 let open = (OpenImages::of(&request, state), crate::pulls::due(&request, state));

@@ -67,8 +67,14 @@ pub async fn finish_takeovers(backend: Backend, stop: CancellationToken) {
 pub struct Order {
     node: NodeId,
     order: StorageOrder,
-    /// The stack whose undo waits for this start, and the [key](skep_backend::release::Replaced::key) of the container.
-    pub starts: Option<(String, String)>,
+    pub starts: Option<AwaitedStart>,
+}
+
+/// The start of a container, for which the undo of a stack waits.
+pub struct AwaitedStart {
+    pub stack: String,
+    /// The [key](skep_backend::release::Replaced::key) of the container.
+    pub key: String,
 }
 
 async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), ControlError> {
@@ -82,7 +88,9 @@ async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), Contr
         None
     };
     let state = control.current_state().await?;
-    for (stack, key) in join_all(due(&*state, state.now()).into_iter().map(send)).await.into_iter().flatten() {
+    for AwaitedStart { stack, key } in
+        join_all(due(&*state, state.now()).into_iter().map(send)).await.into_iter().flatten()
+    {
         if let Some(step) = started(&*control.current_state().await?, &stack, key) {
             control.transact(vec![step]).await?;
         }
@@ -107,7 +115,7 @@ pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
                 true => (StorageOrder { stop: vec![found.id], ..StorageOrder::default() }, None),
                 false => {
                     let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
-                    (order, Some((one.stack().to_owned(), key)))
+                    (order, Some(AwaitedStart { stack: one.stack().to_owned(), key }))
                 }
             };
             orders.push(Order { node, order, starts });

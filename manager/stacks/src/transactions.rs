@@ -53,6 +53,21 @@ pub struct Transaction {
     pub pending: usize,
 }
 
+/// How far the writes are after a transaction.
+#[derive(Clone, Copy)]
+struct Reached {
+    written: usize,
+    is_last: bool,
+}
+
+/// A transaction whose answer was lost with a leader.
+struct InDoubt {
+    /// The version of the release before it.
+    before: Version,
+    pending: usize,
+    reached: Reached,
+}
+
 impl Transactions {
     pub fn of(Apply { release, revision, displaced, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
         let NewRelease { stack, mut release, replaced, seen, is_first } = release;
@@ -81,7 +96,7 @@ impl Transactions {
         let mut this = Arc::new(self);
         loop {
             let result = Self::write_next(&this, &*documents, workers).await;
-            let (written, is_last) = match result {
+            let Reached { written, is_last } = match result {
                 Ok(progress) => progress,
                 Err(error) if this.written.is_none() => return Err(error),
                 Err(error) => return this.give_up(&*documents, &error.to_string()).await,
@@ -107,9 +122,8 @@ impl Transactions {
         Ok(this.release.number)
     }
 
-    async fn write_next(this: &Arc<Self>, to: &dyn Documents, workers: Workers) -> Result<(usize, bool), StackError> {
-        // Those whose answer was lost with a leader, each with the version of the release before it.
-        let mut in_doubt: Vec<(Version, usize, (usize, bool))> = Vec::new();
+    async fn write_next(this: &Arc<Self>, to: &dyn Documents, workers: Workers) -> Result<Reached, StackError> {
+        let mut in_doubt: Vec<InDoubt> = Vec::new();
         let release = |state: &dyn ClusterState| StoredRelease::numbered(state, &this.stack, this.release.number);
         let is_lost = |error: &ControlError| {
             this.written.is_some() && matches!(error, ControlError::NoLeader | ControlError::Timeout)
@@ -121,20 +135,19 @@ impl Transactions {
             };
             let own = release(&*state).map(|own| (own.document.meta.version, own.release.pending));
             let (version, present) = own.unwrap_or_default();
-            if let Some((.., done)) =
-                in_doubt.iter().find(|(before, pending, _)| *before < version && *pending == present)
-            {
-                return Ok(*done);
+            if let Some(done) = in_doubt.iter().find(|one| one.before < version && one.pending == present) {
+                return Ok(done.reached);
             }
             // A smaller transaction meets fewer changes of others.
             let limit = (MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1);
             let own = Arc::clone(this);
             let next = workers.run(move || own.next(&*state, limit)).await.map_err(internal)?;
             let Transaction { steps, written, pending } = next?;
+            let reached = Reached { written, is_last: pending == 0 };
             match to.transact(steps).await {
-                Ok(()) => return Ok((written, pending == 0)),
+                Ok(()) => return Ok(reached),
                 Err(ControlError::OutOfSequence) => {}
-                Err(error) if is_lost(&error) => in_doubt.push((version, pending, (written, pending == 0))),
+                Err(error) if is_lost(&error) => in_doubt.push(InDoubt { before: version, pending, reached }),
                 // The next attempt finds the object gone, or the release that came first.
                 Err(ControlError::NotFound { .. } | ControlError::NameConflict(_)) if attempt == 0 => {}
                 Err(error) => return Err(error.into()),
@@ -165,7 +178,7 @@ impl Transactions {
                 break;
             }
             steps.extend(change.step(state).map_err(|why| self.failure(&format!("{}: {why}", change.describe())))?);
-            written = written + 1;
+            written += 1;
             must_wait = is_namespace;
         }
         let pending = (self.changes.len() - written).max(must_wait.into());

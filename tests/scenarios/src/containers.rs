@@ -98,7 +98,7 @@ impl Engine {
         let journal = self.cluster.journal.lock();
         let network = runs.get(&task).map(|run| run.network);
         let open = runs.iter().filter(|(id, run)| Some(run.network) == network && journal.is_open(**id));
-        open.filter_map(|(_, run)| Some(run.program.listens?.0)).collect()
+        open.filter_map(|(_, run)| run.program.listens.map(|(port, _)| port)).collect()
     }
 
     fn program(&self, unit: &TaskUnit) -> Program {
@@ -125,7 +125,8 @@ impl Engine {
     fn launch(&self, unit: &TaskUnit) {
         let id = unit.task.id;
         let program = self.program(unit);
-        let (Some(own), network) = (self.own.upgrade(), self.network_of(unit).unwrap_or(id)) else { return };
+        let Some(own) = self.own.upgrade() else { return };
+        let network = self.network_of(unit).unwrap_or(id);
         if check_of(unit).is_some() {
             self.node.set_health(id, HealthStatus::Starting);
         }

@@ -35,7 +35,7 @@ impl Shell {
                 lines.push(format!("{name}: no task"));
             }
             for task in tasks {
-                let node = task.node.and_then(|id| state.node(id)).filter(|_| with_nodes);
+                let node = if with_nodes { task.node.and_then(|id| state.node(id)) } else { None };
                 let node = node.map(|node| format!(" on {}", node.description.hostname)).unwrap_or_default();
                 lines.push(format!("{name}: {} {}{node}", task.spec.containers[0].image, condition(&task)));
             }

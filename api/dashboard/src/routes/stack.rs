@@ -161,14 +161,16 @@ pub async fn rollback(
     State(app): State<App>,
     Extension(session): Extension<Session>,
     Path((name, number)): Path<(String, u64)>,
-    (method, headers): (Method, HeaderMap),
+    method: Method,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Response {
     if session.role < Role::Admin {
         let text = "Rolling a stack back needs the role admin.";
         return html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response();
     }
-    let mut fields = url::form_urlencoded::parse(&body).filter(|_| method == Method::POST);
+    let form: &[u8] = if method == Method::POST { &body[..] } else { &[] };
+    let mut fields = url::form_urlencoded::parse(form);
     let seen = fields.find(|(key, _)| key == "seen").map(|(_, seen)| seen.into_owned());
     let backend = app.observer.backend().by(&session.name);
     let outcome = roll_back(backend, &name, number, seen).await.map_err(|error| error.0);

@@ -52,7 +52,8 @@ pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u
 pub fn release(
     proposal: &Proposal<'_>,
     plan: &Plan,
-    (accepted, number): (&Accepted, Number),
+    accepted: &Accepted,
+    number: Number,
     takeover: Takeover,
     state: &dyn ClusterState,
     now: Timestamp,
@@ -185,10 +186,18 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     release.services.keys().filter(|name| specs.get(name).is_some_and(|spec| is_one_off(name, spec))).cloned().collect()
 }
 
-/// The image repository and the command, which identify a service across a rename.
-fn program(spec: &ServiceSpec) -> Option<(String, &[String], &[String])> {
+/// Identifies a service across a rename.
+#[derive(PartialEq, Eq)]
+struct Program<'a> {
+    repository: String,
+    command: &'a [String],
+    args: &'a [String],
+}
+
+fn program(spec: &ServiceSpec) -> Option<Program<'_>> {
     let container = spec.task.containers.first()?;
-    Some((container.image.parse::<Reference>().ok()?.name(), &container.command, &container.args))
+    let repository = container.image.parse::<Reference>().ok()?.name();
+    Some(Program { repository, command: &container.command, args: &container.args })
 }
 
 fn is_running(service: &Service, state: &dyn ClusterState) -> bool {

@@ -4,17 +4,28 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::stack::plan::{Plan, Step};
 use skep_proto::reference::Parts;
 
-/// Each entry has the last parts of image names, their password variables, and the command that changes a password in
-/// the running program.
-const IMAGES: [(&[&str], &[&str], &str); 4] = [
-    (&["postgres", "postgis", "pgvector", "timescaledb"], &["POSTGRES_PASSWORD"], "ALTER USER"),
-    (
-        &["mysql", "mariadb"],
-        &["MYSQL_PASSWORD", "MYSQL_ROOT_PASSWORD", "MARIADB_PASSWORD", "MARIADB_ROOT_PASSWORD"],
-        "ALTER USER",
-    ),
-    (&["mongo"], &["MONGO_INITDB_ROOT_PASSWORD"], "db.changeUserPassword"),
-    (&["rabbitmq"], &["RABBITMQ_DEFAULT_PASS"], "rabbitmqctl change_password"),
+struct KnownImage {
+    /// The last parts of the names of images.
+    names: &'static [&'static str],
+    /// The variables that hold passwords.
+    passwords: &'static [&'static str],
+    /// Changes a password in the running program.
+    command: &'static str,
+}
+
+const IMAGES: [KnownImage; 4] = [
+    KnownImage {
+        names: &["postgres", "postgis", "pgvector", "timescaledb"],
+        passwords: &["POSTGRES_PASSWORD"],
+        command: "ALTER USER",
+    },
+    KnownImage {
+        names: &["mysql", "mariadb"],
+        passwords: &["MYSQL_PASSWORD", "MYSQL_ROOT_PASSWORD", "MARIADB_PASSWORD", "MARIADB_ROOT_PASSWORD"],
+        command: "ALTER USER",
+    },
+    KnownImage { names: &["mongo"], passwords: &["MONGO_INITDB_ROOT_PASSWORD"], command: "db.changeUserPassword" },
+    KnownImage { names: &["rabbitmq"], passwords: &["RABBITMQ_DEFAULT_PASS"], command: "rabbitmqctl change_password" },
 ];
 
 pub fn warnings(plan: &Plan) -> Vec<String> {
@@ -24,7 +35,7 @@ pub fn warnings(plan: &Plan) -> Vec<String> {
         if !spec.task.holds_data() {
             continue;
         }
-        let Some((_, passwords, command)) = known(spec) else { continue };
+        let Some(KnownImage { passwords, command, .. }) = known(spec) else { continue };
         for variable in passwords.iter().filter(|name| difference.changes_variable(name)) {
             warnings.push(format!(
                 "{name} reads {variable} only when its storage is empty, so the old password stays in force: change it \
@@ -35,7 +46,7 @@ pub fn warnings(plan: &Plan) -> Vec<String> {
     warnings
 }
 
-fn known(spec: &ServiceSpec) -> Option<(&'static [&'static str], &'static [&'static str], &'static str)> {
+fn known(spec: &ServiceSpec) -> Option<KnownImage> {
     let name = Parts::of(&spec.task.containers.first()?.image).name.rsplit('/').next()?;
-    IMAGES.into_iter().find(|(names, ..)| names.contains(&name))
+    IMAGES.into_iter().find(|image| image.names.contains(&name))
 }

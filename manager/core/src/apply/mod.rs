@@ -47,7 +47,7 @@ pub(crate) fn decide(
 ) -> Result<Decision, Unreadable> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, &history);
-    let mut plan = whole_plan(proposal, (&history, &observed), &mut remarks, state)?;
+    let mut plan = whole_plan(proposal, &history, &observed, &mut remarks, state)?;
     let mut warnings = trial::check(&mut plan, wanted, state);
     let mut changes = Vec::new();
     let mut invalid = Vec::new();
@@ -101,7 +101,7 @@ pub(crate) fn decide(
     let writes = !changes.is_empty() || revision.is_some();
     accepted.release = if writes { None } else { begin::running(state, &wanted.name, accepted.revision) };
     let apply = (writes || (accepted.release.is_none() && !accepted.awaited.is_empty())).then(|| {
-        let release = begin::release(proposal, &plan, (&accepted, number), remarks.takeover, state, state.now());
+        let release = begin::release(proposal, &plan, &accepted, number, remarks.takeover, state, state.now());
         Apply { release, revision, displaced, changes, unneeded }
     });
     Ok(Decision { plan, refusals, warnings, accepted: Some(accepted), apply })
@@ -132,7 +132,8 @@ pub(crate) fn new_images(
 /// Compares the specs, then adds the API's remarks and the results of checking the tasks and the storage.
 fn whole_plan(
     proposal: &Proposal<'_>,
-    (history, observed): (&History, &Observed),
+    history: &History,
+    observed: &Observed,
     remarks: &mut Remarks,
     state: &dyn ClusterState,
 ) -> Result<Plan, Unreadable> {

@@ -43,11 +43,11 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     let mut of_waiting = None;
     let mut others = Vec::new();
     for (member, part) in members.iter().zip(one.release.services.values()) {
-        let Some(cause) = cause(state, member, *part, (since, now)) else {
+        let Some(cause) = cause(state, member, *part, since, now) else {
             others.push(member);
             continue;
         };
-        let failure = failure(state, member, cause, (began, now));
+        let failure = failure(state, member, cause, began, now);
         if one.release.one_offs.contains(member.name()) {
             of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
         } else if failure.task.is_none() {
@@ -70,7 +70,7 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
         return of_one_off.map_or(Verdict::Succeeded, |failure| Verdict::Failed(Box::new(failure)));
     };
     if members.iter().all(|member| is_stalled(member, since, now)) {
-        return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, (began, now))));
+        return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, began, now)));
     }
     // Readiness can mislead: a crashing task is ready for a moment at each attempt, and a canary gets only some of the
     // requests.
@@ -82,7 +82,7 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     if unready.is_some() || members.iter().any(is_doubtful) { Verdict::Pending } else { Verdict::Serving }
 }
 
-fn cause(state: &View, member: &Member, part: Part, (since, now): (Timestamp, Timestamp)) -> Option<Cause> {
+fn cause(state: &View, member: &Member, part: Part, since: Timestamp, now: Timestamp) -> Option<Cause> {
     if member.is_rolled_back() && part != Part::RolledBackBefore {
         Some(Cause::RolledBack)
     } else if member.update() == Some(UpdateState::Paused) {
@@ -116,7 +116,7 @@ pub fn is_stalled(member: &Member, since: Timestamp, now: Timestamp) -> bool {
     !member.rollout.is_busy && now >= since.max(member.rollout.changed_at).after(STALLED).after(pauses)
 }
 
-fn failure(state: &View, member: &Member, cause: Cause, (began, now): (Timestamp, Timestamp)) -> Failure {
+fn failure(state: &View, member: &Member, cause: Cause, began: Timestamp, now: Timestamp) -> Failure {
     let recent = |of: &Member| {
         of.rollout.failed.or(of.rollout.last_failure.filter(|(at, _)| *at >= began).map(|(_, task)| task))
     };

@@ -172,7 +172,8 @@ fn keep_together(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &Ser
             earlier.contains_key(name) && !undo.restored.contains(name) && state.service_named(name).is_none()
         };
         let cannot_return = |name: &&String| {
-            let (Some(old), present) = (earlier.get(*name), state.service_named(name)) else { return false };
+            let Some(old) = earlier.get(*name) else { return false };
+            let present = state.service_named(name);
             let is_in_the_way = |other: &ServiceSpec| {
                 let was_shared =
                     earlier.get(&other.annotations.name).is_some_and(|before| old.task.shares_storage(&before.task));

@@ -115,7 +115,7 @@ impl Chooser<'_> {
     ///
     /// # Errors
     /// The question for the client's repository.
-    fn were_tracked(&self, (path, tree): (&str, &Tree), offer: &Offer, proposal: &Proposal) -> Result<bool, Need> {
+    fn were_tracked(&self, path: &str, tree: &Tree, offer: &Offer, proposal: &Proposal) -> Result<bool, Need> {
         if tree.places.is_empty() || self.offers.keep_files.contains(path) || !proposal.lacks_tracking() {
             return Ok(false);
         }
@@ -132,7 +132,8 @@ impl Chooser<'_> {
     /// `same` has this listing already.
     async fn change(
         &self,
-        (path, tree): (&str, &Tree),
+        path: &str,
+        tree: &Tree,
         (offer, proposal): (&Offer, &Proposal),
         same: Option<&SentPart>,
         status: &VolumeAnswer,
@@ -142,7 +143,7 @@ impl Chooser<'_> {
                 "the list of the files in {path} is no tree, or does not have its id"
             )));
         }
-        let were_tracked = match self.were_tracked((path, tree), offer, proposal) {
+        let were_tracked = match self.were_tracked(path, tree, offer, proposal) {
             Ok(were_tracked) => were_tracked,
             Err(need) => return Ok(Outcome::needs(need)),
         };
@@ -195,7 +196,7 @@ impl Chooser<'_> {
             });
         }
         let to_send = if same.is_some() { 0 } else { bytes };
-        outcome.notes.push(text::changes(path, (&proposal.old, &proposal.new), keeps_untracked, to_send));
+        outcome.notes.push(text::changes(path, &proposal.old, &proposal.new, keeps_untracked, to_send));
         if found.conflicts.count > 0 {
             outcome.notes.push(text::overwritten(path, &found.conflicts));
         }

@@ -101,7 +101,8 @@ fn nested(path: &str, checkout: &Checkout) -> BTreeMap<String, String> {
 /// The field of one mount.
 pub fn files(
     mount: &SentMount,
-    (tree, choices): (&Tree, &BTreeMap<String, Choice>),
+    tree: &Tree,
+    choices: &BTreeMap<String, Choice>,
     checkout: &Checkout,
     known: &Known,
 ) -> SentFiles {
@@ -110,7 +111,8 @@ pub fn files(
         known.of_mount(&mount.service, target).filter(|files| files.parts.first().is_some_and(|own| own.path == *path));
     let part = |(at, path): (&String, &String)| {
         let own = present.and_then(|files| files.parts.iter().find(|part| part.path == *path));
-        let part = match choices.get(path).filter(|_| !mount.covered.contains(at)) {
+        let part = match choices.get(path) {
+            Some(_) if mount.covered.contains(at) => None,
             Some(Choice::These(part)) => Some(part),
             Some(Choice::Unchanged) => own.or_else(|| known.latest(path)),
             None => None,

@@ -73,6 +73,13 @@ impl Attached {
     }
 }
 
+/// The user's decision on whether a path holds data.
+struct Mark<'a> {
+    path: &'a String,
+    tree: &'a Tree,
+    is_data: bool,
+}
+
 /// Sets the files of each mount in `request`. Turns it into a dry run while it cannot be executed.
 pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<Attached, StackError> {
     let mounts = layout::mounts(&request.wanted);
@@ -85,13 +92,14 @@ pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<A
     let stack = request.wanted.name.clone();
     let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack)).await;
     let known = known.map_err(crate::stacks::internal)??;
-    attach_with(&ClusterNodes { backend, state }, request, (&mounts, &known), (backend.clock)().0).await
+    attach_with(&ClusterNodes { backend, state }, request, &mounts, &known, (backend.clock)().0).await
 }
 
 async fn attach_with(
     nodes: &dyn Nodes,
     request: &mut Request,
-    (mounts, known): (&[SentMount], &Known),
+    mounts: &[SentMount],
+    known: &Known,
     decision: u64,
 ) -> Result<Attached, StackError> {
     let checkout = request.wanted.checkout.clone().unwrap_or_default();
@@ -134,10 +142,10 @@ async fn attach_with(
                 about: tree.service.clone(),
             }));
             attached.refusals.extend(outcome.refusal.map(|message| Refusal { about: tree.service.clone(), message }));
-            marks.extend(outcome.set_data.map(|is_data| (path, tree, is_data)));
+            marks.extend(outcome.set_data.map(|is_data| Mark { path, tree, is_data }));
         }
         for mount in mounts {
-            let files = layout::files(mount, (&trees[&mount.relative.path], &choices), &checkout, known);
+            let files = layout::files(mount, &trees[&mount.relative.path], &choices, &checkout, known);
             if let Some(spec) = request.wanted.services.get_mut(&mount.service) {
                 layout::set(spec, &mount.relative.target, &files);
             }
@@ -178,9 +186,9 @@ async fn restore(nodes: &dyn Nodes, request: &mut Request, known: &Known) -> Vec
 
 /// Before the apply is stored: records the user's decisions in volumes, and has two nodes keep each image. Returns
 /// warnings.
-async fn secure(nodes: &dyn Nodes, request: &Request, marks: Vec<(&String, &Tree, bool)>) -> Vec<String> {
+async fn secure(nodes: &dyn Nodes, request: &Request, marks: Vec<Mark<'_>>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (path, tree, is_data) in marks {
+    for Mark { path, tree, is_data } in marks {
         let (_, unknown) = merge(nodes.ask(tree, &Ask::SetData(is_data)).await);
         warnings.extend(unknown.map(|why| format!("the decision on {path} holds for this apply only: {why}")));
     }

@@ -119,7 +119,7 @@ impl World {
         let (attached, request) = loop {
             let mut request = given.clone();
             let mounts = layout::mounts(&given.wanted);
-            let attached = attach_with(self, &mut request, (&mounts, &self.known), 7).await.unwrap();
+            let attached = attach_with(self, &mut request, &mounts, &self.known, 7).await.unwrap();
             let needs = attached.question().map_or_else(|| attached.needs.clone(), |answer| answer.needs);
             if needs.is_empty() || (attached.question().is_none() && !attached.refusals.is_empty()) {
                 break (attached, request);
@@ -144,7 +144,10 @@ impl World {
             }
         };
         let mut changed = Vec::new();
-        for (service, spec) in request.wanted.services.iter().filter(|_| !request.dry_run) {
+        if request.dry_run {
+            return (attached, changed);
+        }
+        for (service, spec) in &request.wanted.services {
             for (target, files) in in_spec(spec) {
                 self.known.earlier.splice(..0, files.parts.clone());
                 if self.known.present.insert((service.clone(), target), files.clone()) != Some(files) {

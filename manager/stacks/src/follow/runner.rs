@@ -131,7 +131,8 @@ impl Looker {
                 continue;
             }
             for document in &stored {
-                let (stack, Ok(follow)) = (document.namespace().to_owned(), document.read::<Follow>()) else {
+                let stack = document.namespace().to_owned();
+                let Ok(follow) = document.read::<Follow>() else {
                     continue;
                 };
                 let of = (document.id, follow.source.clone());
@@ -183,7 +184,7 @@ impl Looker {
         let head = self.deployer.head(&before).await.map_err(|error| error.to_string());
         let follow = self.update(stack, |follow| deployment::looked(follow, &before, head.clone(), self.now())).await?;
         if head.is_ok() && follow.source == before.source {
-            let looked = previews::branches::look(&*self.backend.control()?, &*self.deployer, (stack, &follow)).await;
+            let looked = previews::branches::look(&*self.backend.control()?, &*self.deployer, stack, &follow).await;
             looked.unwrap_or_else(|error| tracing::warn!(stack, %error, "previews wait for the next look"));
         }
         Ok(follow)
@@ -219,7 +220,9 @@ impl Looker {
             let Some((follow, current)) = self.current(stack, own).await? else { return Ok(()) };
             outcome = self.begin_release(stack, &follow, &current).await?;
         }
-        let (Some((_, current)), control) = (self.current(stack, own).await?, self.backend.control()?) else {
+        let current = self.current(stack, own).await?;
+        let control = self.backend.control()?;
+        let Some((_, current)) = current else {
             return Ok(());
         };
         if current.phase == Phase::Releasing {

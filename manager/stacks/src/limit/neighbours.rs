@@ -36,8 +36,15 @@ fn apply(cluster: &mut Cluster, file: &str) -> String {
     checked.map(|()| drop(cluster.run(request))).err().map(|error| error.to_string()).unwrap_or_default()
 }
 
-/// The neighbour's specs and protection, and the services that have its hosts, its port or its volume.
-fn effects(cluster: &Cluster) -> (Vec<ServiceSpec>, Option<Policy>, Vec<String>) {
+#[derive(Debug, PartialEq)]
+struct Neighbour {
+    specs: Vec<ServiceSpec>,
+    policy: Option<Policy>,
+    /// The services that have its hosts, its port or its volume.
+    users: Vec<String>,
+}
+
+fn effects(cluster: &Cluster) -> Neighbour {
     let reaches = |spec: &ServiceSpec| {
         let matches =
             |host: &str| PROBES.iter().any(|probe| host == *probe || host.starts_with('*') || host.is_empty());
@@ -47,11 +54,11 @@ fn effects(cluster: &Cluster) -> (Vec<ServiceSpec>, Option<Policy>, Vec<String>)
     };
     let specs: Vec<_> = cluster.services().iter().map(|service| service.spec.clone()).collect();
     let users = specs.iter().filter(|spec| reaches(spec)).map(|spec| spec.annotations.name.clone()).collect();
-    (
-        specs.into_iter().filter(|spec| spec.annotations.is_of(STACK)).collect(),
-        cluster.state().policy(STACK).unwrap(),
+    Neighbour {
+        specs: specs.into_iter().filter(|spec| spec.annotations.is_of(STACK)).collect(),
+        policy: cluster.state().policy(STACK).unwrap(),
         users,
-    )
+    }
 }
 
 fn file() -> impl Strategy<Value = String> {
@@ -87,7 +94,7 @@ proptest! {
             cluster.pass(60);
         }
         let before = effects(&cluster);
-        prop_assert!(before.1.as_ref().is_some_and(|policy| policy.is_on));
+        prop_assert!(before.policy.as_ref().is_some_and(|policy| policy.is_on));
         for file in files.iter().filter(|file| !(is_removed && file.contains("30001"))) {
             apply(&mut cluster, file);
             prop_assert_eq!(&effects(&cluster), &before, "{}", file);

@@ -21,7 +21,8 @@ const MAX_BRANCHES: usize = 2000;
 pub async fn look(
     control: &dyn ControlPlane,
     deployer: &dyn Deployer,
-    (project, follow): (&str, &Follow),
+    project: &str,
+    follow: &Follow,
 ) -> Result<(), StackError> {
     let settings = control.current_state().await?.previews(project)?.settings;
     if settings.branches.is_empty() {

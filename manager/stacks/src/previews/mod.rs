@@ -48,7 +48,8 @@ use crate::{StackError, is_stack_name};
 /// # Errors
 /// When the preview has no place, and when its data cannot be copied. The call can be repeated.
 pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>, StackError> {
-    let (Some(project), true) = (project_of(stack), is_stack_name(stack)) else {
+    let project = if is_stack_name(stack) { project_of(stack) } else { None };
+    let Some(project) = project else {
         return Err(StackError::Invalid(format!("{stack:?} is not the name of a preview")));
     };
     let state = control.current_state().await?;

@@ -98,7 +98,9 @@ impl SettingsChange {
         let own = &mut previews.settings;
         if let Some(branches) = branches.filter(|branches| *branches != own.branches) {
             own.branches = branches;
-            (previews.heads, previews.waiting, previews.problem) = Default::default();
+            previews.heads = Default::default();
+            previews.waiting = Default::default();
+            previews.problem = Default::default();
         }
         own.copies_data = copies_data.unwrap_or(own.copies_data && from.is_none());
         own.from = from.unwrap_or_else(|| own.from.clone());

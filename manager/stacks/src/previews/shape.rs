@@ -105,7 +105,9 @@ fn add_users(Request { wanted, contents, .. }: &mut Request, previews: &Previews
     let name = format!("{}_{USERS}", wanted.name);
     contents.resize(wanted.files.len(), None);
     let declared = wanted.files.drain(..).zip(contents.drain(..));
-    (wanted.files, *contents) = declared.filter(|(file, _)| !file.name.starts_with(&name)).unzip();
+    let (kept_files, kept_contents) = declared.filter(|(file, _)| !file.name.starts_with(&name)).unzip();
+    wanted.files = kept_files;
+    *contents = kept_contents;
     let kind = FileKind::Secret;
     let key = USERS.to_owned();
     wanted.files.push(FileWanted { kind, key, name: name.clone(), is_named: false, has_content: true });

@@ -26,6 +26,14 @@ use crate::release::{self, StoredRelease};
 /// How long a backup waits for the verdict on a release. One that never ends must not end the backups.
 const RELEASE: Duration = Duration::from_secs(300);
 
+struct SavedParts {
+    /// The moment of their data.
+    at: Timestamp,
+    /// Their lineages.
+    sources: BTreeSet<String>,
+    warnings: Vec<String>,
+}
+
 impl Run {
     pub async fn back_up(&self, target: &str, is_scheduled: bool) -> Result<(), StackError> {
         let work = self.work()?;
@@ -44,12 +52,14 @@ impl Run {
         }
         let run = plan(&mut point, &*state, &policy, &access.target);
         let mut summary = Summary { stack: stack.to_owned(), revision: point.revision, ..Summary::default() };
-        let (at, sources, warnings) = self.save_parts(&run, &mut point, &mut summary).await?;
+        let SavedParts { at, sources, warnings } = self.save_parts(&run, &mut point, &mut summary).await?;
         let states = [&state, &self.control.state()];
         let [before, after] = states.map(|state| release::beginnings(&StoredRelease::all(&**state, stack)));
         let has_changed = self.keeper.objects.as_ref().is_some_and(|objects| objects.has_changed(states, stack, at));
-        let is_new = |id, began| !before.iter().any(|old| (old.0, old.1) == (id, began));
-        if has_changed || after.into_iter().any(|(id, began, _)| began <= at && is_new(id, began)) {
+        let is_new = |one: &skep_backend::release::Beginning| {
+            !before.iter().any(|old| old.document == one.document && old.at == one.at)
+        };
+        if has_changed || after.iter().any(|one| one.at <= at && is_new(one)) {
             return Err(StackError::Conflict(stack.to_owned()));
         }
 
@@ -138,15 +148,15 @@ impl Run {
         .await
     }
 
-    /// Returns their moment, lineages and warnings. They count as garbage until the point names them.
+    /// The saved parts count as garbage until the point names them.
     async fn save_parts(
         &self,
         run: &PointRun,
         point: &mut Point,
         summary: &mut Summary,
-    ) -> Result<(Timestamp, BTreeSet<String>, Vec<String>), StackError> {
+    ) -> Result<SavedParts, StackError> {
         if point.parts.is_empty() {
-            return Ok((self.now(), BTreeSet::new(), Vec::new()));
+            return Ok(SavedParts { at: self.now(), sources: BTreeSet::new(), warnings: Vec::new() });
         }
         let sequence = self.work()?.save_parts(run).await?;
         let is_saving =
@@ -192,7 +202,7 @@ impl Run {
             part.is_file =
                 all.iter().any(|backup| backup.id == part.backup && Found::of(&backup.labels) == Found::File);
         }
-        Ok((at, sources, warnings))
+        Ok(SavedParts { at, sources, warnings })
     }
 
     /// Gives the managers' state the stack's schedule, unless somebody has decided on it.

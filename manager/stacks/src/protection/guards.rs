@@ -42,7 +42,8 @@ pub fn present(point: &Point, state: &dyn ClusterState) -> Result<BTreeMap<Strin
 pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String> {
     let mut notes = Vec::new();
     for (name, spec) in &mut point.wanted.services {
-        let (Some(routes), before) = (present.get(name), spec.annotations.labels.clone()) else { continue };
+        let Some(routes) = present.get(name) else { continue };
+        let before = spec.annotations.labels.clone();
         spec.set_route_labels(routes.clone());
         if routes.is_empty() {
             notes.push(format!(

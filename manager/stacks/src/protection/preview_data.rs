@@ -22,7 +22,7 @@ impl Run {
         let mut nodes = job.nodes.clone();
         if job.stage < Stage::Replacing {
             let snapshot = format!("preview-{:.12}", Digest::of(self.stack.as_bytes()).hex());
-            let (parts, notes) = parts(&*self.control.current_state().await?, (from, &self.stack), &snapshot)?;
+            let Parts { parts, notes } = parts(&*self.control.current_state().await?, from, &self.stack, &snapshot)?;
             nodes = parts.iter().map(|(part, node)| (part.record.clone(), node.to_string())).collect();
             // An earlier leader may have begun.
             self.work()?.cancel_parts(&self.stack).await?;
@@ -74,10 +74,13 @@ async fn remove_snapshots(backend: &Backend, parts: &[(Part, NodeId)]) -> Result
     Ok(())
 }
 
-type Parts = (Vec<(Part, NodeId)>, Vec<String>);
+struct Parts {
+    parts: Vec<(Part, NodeId)>,
+    notes: Vec<String>,
+}
 
 /// The volumes of `from` under the names that they have in the stack `to`, each with its node. Also returns notes.
-fn parts(state: &dyn ClusterState, (from, to): (&str, &str), snapshot: &str) -> Result<Parts, StackError> {
+fn parts(state: &dyn ClusterState, from: &str, to: &str, snapshot: &str) -> Result<Parts, StackError> {
     let mut point = Point::of(state, from, |_| None)?;
     if point.wanted.services.is_empty() {
         return Err(failed(format!("{from} has no services")));
@@ -101,5 +104,5 @@ fn parts(state: &dyn ClusterState, (from, to): (&str, &str), snapshot: &str) -> 
         }
     }
     let note = |name| format!("{name} of {from} is not copied, because it is no volume on the disk of one node");
-    Ok((parts, omitted.into_iter().map(note).collect()))
+    Ok(Parts { parts, notes: omitted.into_iter().map(note).collect() })
 }

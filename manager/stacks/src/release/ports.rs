@@ -21,6 +21,12 @@ const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A program may open another port a moment before that of its route.
 const OTHER_PORT_AFTER: Duration = Duration::from_secs(3);
 
+/// The port of a route, before and after a change.
+struct MovedPort {
+    from: u16,
+    to: u16,
+}
+
 /// Adds the awaited ports to the specs of `changes`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
 pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, changes: &mut [Change]) {
@@ -105,7 +111,7 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted
     let refusal = |(old, new): (Arc<Service>, &ServiceSpec)| {
         let name = &new.annotations.name;
         let open = open.get(&old.id)?;
-        let routed = rerouted(&old.spec, new).into_iter().filter(|(from, _)| open.contains(from)).map(|(_, to)| to);
+        let routed = rerouted(&old.spec, new).into_iter().filter(|port| open.contains(&port.from)).map(|port| port.to);
         let port = awaited(&old.spec, new, Some(open)).into_iter().chain(routed).find(|port| !open.contains(port))?;
         let numbers: Vec<_> = open.iter().map(u16::to_string).collect();
         let message = format!(
@@ -156,15 +162,15 @@ pub async fn note_other_ports(surveys: &dyn Surveys, state: &dyn ClusterState, s
 }
 
 /// The old and the new port of each route that gets another.
-fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
+fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<MovedPort> {
     let ports = |spec: &ServiceSpec| {
         spec.forwarded_routes().map(|route| (route.address(), route.port)).into_iter().collect::<BTreeMap<_, _>>()
     };
     let before = ports(old);
     ports(new)
         .into_iter()
-        .filter_map(|(address, to)| Some((*before.get(&address)?, to)))
-        .filter(|(from, to)| from != to)
+        .filter_map(|(address, to)| Some(MovedPort { from: *before.get(&address)?, to }))
+        .filter(|port| port.from != port.to)
         .collect()
 }
 

@@ -100,7 +100,8 @@ fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
     assert_eq!(failure(&silent).undo.error.unwrap(), "demo-db-1 did not start: run `docker compose up`");
     assert!(crate::takeover::due(&*silent.state(), silent.world.now).is_empty());
 
-    let (stack, key) = crate::takeover::due(&*cluster.state(), cluster.world.now).remove(0).starts.unwrap();
+    let crate::takeover::AwaitedStart { stack, key } =
+        crate::takeover::due(&*cluster.state(), cluster.world.now).remove(0).starts.unwrap();
     cluster.execute(crate::takeover::started(&*cluster.state(), &stack, key).unwrap().into()).unwrap();
     assert!(crate::takeover::due(&*cluster.state(), cluster.world.now).is_empty());
     cluster.pass(1);

@@ -73,7 +73,7 @@ fn text(content: &[u8]) -> Result<String, DecodeError> {
 
 /// An armored file with a note, whose tag and word are printable ASCII.
 #[expect(deprecated, reason = "users have stored the X25519 recipients of their stacks")]
-pub fn encrypt(plain: &[u8], public: &Key, (tag, word): (&str, &str)) -> io::Result<String> {
+pub fn encrypt(plain: &[u8], public: &Key, tag: &str, word: &str) -> io::Result<String> {
     let key: x25519::Recipient = recipient(public).parse().map_err(io::Error::other)?;
     let all: [&dyn age::Recipient; 2] = [&key, &Note { tag, word }];
     let armor = ArmoredWriter::wrap_output(Vec::new(), Format::AsciiArmor)?;

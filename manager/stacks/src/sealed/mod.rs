@@ -45,7 +45,7 @@ impl Recipient {
     /// # Errors
     /// If the key is not valid.
     pub fn encrypt(&self, plain: &[u8]) -> std::io::Result<String> {
-        age::encrypt(plain, &self.key, (NOTE, &self.stack))
+        age::encrypt(plain, &self.key, NOTE, &self.stack)
     }
 }
 

@@ -22,8 +22,16 @@ use skep_proto::quantity::{bytes, count};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PARALLEL: usize = 4;
 
-/// The service that mounts each volume, and the name that the file has for it.
-type NewVolumes = BTreeMap<String, (String, String)>;
+/// By the name in the cluster.
+type NewVolumes = BTreeMap<String, NewVolume>;
+
+#[derive(Clone)]
+pub struct NewVolume {
+    /// The service that mounts it.
+    service: String,
+    /// The name that the file has for it.
+    name: String,
+}
 
 /// The named volumes that the files add and no node has; none in a cluster without targets.
 pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> NewVolumes {
@@ -42,7 +50,7 @@ pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> NewVolumes {
             let volume = mount.source.replace(SLOT, "1");
             let name = Storage::of_mount(spec, mount).map_or_else(|| volume.clone(), |storage| storage.name);
             if is_name(&volume) {
-                names.push((volume, (service.clone(), name)));
+                names.insert(volume, NewVolume { service: service.clone(), name });
             }
         }
     }
@@ -83,7 +91,7 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
     let mut found: Vec<_> = answers.collect::<Vec<_>>().await.into_iter().flatten().collect();
     found.sort();
     let start = |(volume, what): (String, String)| {
-        let (service, name) = volumes[&volume].clone();
+        let NewVolume { service, name } = volumes[&volume].clone();
         EmptyStart { service, name, beside: Beside::Backups(what) }
     };
     found.into_iter().map(start).collect()
@@ -99,6 +107,6 @@ pub async fn empty_starts(spec: &ServiceSpec, before: Option<&ServiceSpec>, cont
 
 /// The warnings for the new volumes of a plain container.
 pub async fn empty_volumes(names: Vec<String>, control: &dyn ControlPlane) -> Vec<String> {
-    let volumes = NewVolumes::from_iter(names.into_iter().map(|name| (name.clone(), (String::new(), name))));
+    let volumes = names.into_iter().map(|name| (name.clone(), NewVolume { service: String::new(), name })).collect();
     find(volumes, control).await.iter().map(EmptyStart::text).collect()
 }

@@ -184,7 +184,8 @@ pub fn successors(service: &Service) -> Vec<Base64> {
     let Service { spec, previous, update_status, canary, .. } = service;
     let is_rolling_out = update_status.as_ref().is_none_or(|status| status.state == UpdateState::Updating);
     let undoes_failures = spec.update.as_ref().is_some_and(|update| update.failure_action == FailureAction::Rollback);
-    let previous = previous.as_ref().filter(|_| canary.is_some() || (is_rolling_out && undoes_failures));
+    let may_roll_back = canary.is_some() || (is_rolling_out && undoes_failures);
+    let previous = if may_roll_back { previous.as_ref() } else { None };
     let rolled_back = previous.map(|previous| {
         let mut previous = previous.spec.clone();
         previous.inherit_storage(spec, Rewrite::Rollback);

@@ -100,7 +100,7 @@ impl Volumes {
     pub fn weakening(&self, volume: &str, labels: &Labels, stack: &str, state: &dyn ClusterState) -> Option<String> {
         let policy = state.policy(stack).ok().flatten().filter(|policy| policy.is_on);
         let records = self.records.iter().filter(|record| is_name_of(volume, record.name()));
-        let settings = Labels::from_iter(records.flat_map(|record| record.settings.clone()));
+        let settings: Labels = records.flat_map(|record| record.settings.clone()).collect();
         if policy.is_none() && settings.is_empty() {
             return None;
         }

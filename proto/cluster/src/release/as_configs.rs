@@ -57,7 +57,7 @@ impl ShownConfig {
         let number = one.release.number;
         let total = pieces.len();
         let show = |(position, piece): (usize, Option<Vec<u8>>)| {
-            let mut annotations = annotations(one.stack(), number, (position + 1, total));
+            let mut annotations = annotations(one.stack(), number, position + 1, total);
             annotations.labels.extend(labels.clone());
             let meta = Meta { version: Version(*version), created_at: *created_at, updated_at: *created_at };
             let spec = ConfigSpec { annotations, data: piece?.into(), templating: None };
@@ -88,7 +88,7 @@ impl ShownConfig {
 }
 
 /// The name and the labels of a part, which counts from 1.
-pub fn annotations(stack: &str, number: u64, (part, total): (usize, usize)) -> Annotations {
+pub fn annotations(stack: &str, number: u64, part: usize, total: usize) -> Annotations {
     let labels = [
         (STACK_LABEL, stack.to_owned()),
         (REVISION_LABEL, number.to_string()),

@@ -133,15 +133,23 @@ pub fn has_history(state: &dyn ClusterState, stack: &str) -> bool {
     StoredRelease::each(state, stack).any(|one| one.is_ok_and(|one| one.release.specs.is_some()))
 }
 
-/// When each release and each undo began to change its stack, with the number of the release.
-pub type Beginnings = BTreeSet<(DocumentId, Timestamp, u64)>;
+/// When a release or its undo began to change the stack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Beginning {
+    pub document: DocumentId,
+    pub at: Timestamp,
+    /// Of the release.
+    pub number: u64,
+}
+
+pub type Beginnings = BTreeSet<Beginning>;
 
 pub fn beginnings(all: &[StoredRelease]) -> Beginnings {
     let of = |one: &StoredRelease| {
         let id = one.document.id;
         let number = one.release.number;
         let times = [Some(one.document.meta.created_at), one.undo().and_then(|undo| undo.began)];
-        times.into_iter().flatten().map(move |at| (id, at, number))
+        times.into_iter().flatten().map(move |at| Beginning { document: id, at, number })
     };
     all.iter().flat_map(of).collect()
 }

@@ -45,7 +45,7 @@ pub async fn propose_commit(client: &Client) -> anyhow::Result<()> {
 async fn propose(order: Order, client: &Client) -> anyhow::Result<()> {
     let Order { stack: name, environment, commit, files, no_build, flags, is_requested, vault, held } = order;
     let mut inputs =
-        InputFlags::of_repository((&name, &environment), files.into_iter().map(PathBuf::from).collect(), vault);
+        InputFlags::of_repository(&name, &environment, files.into_iter().map(PathBuf::from).collect(), vault);
     inputs.import = flags.import;
     inputs.pull = flags.pull;
     let how = How::of_flags(flags.force, flags.prune, flags.no_prune);

@@ -92,7 +92,7 @@ pub async fn prepare(client: &Client, key: &str, environment: &project::Environm
         return Ok(Edits::default());
     }
     if !is_started(client, &stack, &name).await? {
-        return apply_idle(client, inputs, (key, &name)).await.map(|()| Edits::default());
+        return apply_idle(client, inputs, key, &name).await.map(|()| Edits::default());
     }
     // The files of such a stack are those of its repository, and its variables are stored.
     let followed = crate::commands::follow::list(client).await.unwrap_or_default();
@@ -129,7 +129,7 @@ async fn edits(client: &Client, inputs: &InputFlags, name: &str) -> anyhow::Resu
     Ok(edits)
 }
 
-async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &str)) -> anyhow::Result<()> {
+async fn apply_idle(client: &Client, inputs: InputFlags, key: &str, name: &str) -> anyhow::Result<()> {
     let how = ApplyOptions::of_deploy(false, false, false, ResolveImage::default()).quietly(true);
     let command = ApplyCommand { no_build: false, ..ApplyCommand::of_deploy(inputs, how) };
     let (mut files, last) = read(&command.inputs, client, command.how.how(), command.how.reading()).await?;
@@ -147,8 +147,7 @@ async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &st
     files.leave_alone(present);
     files.checkout.iter_mut().for_each(|checkout| checkout.is_for_run = true);
     eprintln!("skep: applying {name} without replicas, and what it depends on");
-    let applied =
-        build_and_apply(&command, client, (files, format!("service run {key}, without replicas")), last).await;
+    let applied = build_and_apply(&command, client, files, format!("service run {key}, without replicas"), last).await;
     applied.with_context(|| format!("`skep apply --service {key}` has the flags that this may need"))
 }
 

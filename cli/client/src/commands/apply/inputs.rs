@@ -165,7 +165,7 @@ impl InputFlags {
     }
 
     /// `environment` is empty for production.
-    pub fn of_repository((stack, environment): (&str, &str), file: Vec<PathBuf>, vault: Vault) -> Self {
+    pub fn of_repository(stack: &str, environment: &str, file: Vec<PathBuf>, vault: Vault) -> Self {
         let (stack, environment) = match stack.strip_suffix(&format!("-{environment}")) {
             Some(project) if !environment.is_empty() => (project, Some(environment.to_owned())),
             Some(_) | None => (stack, None),

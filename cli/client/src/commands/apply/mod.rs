@@ -176,17 +176,19 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     }
     let ApplyCommand { inputs, how: flags, .. } = &command;
     if command.dry_run {
-        return show_plan(client, (inputs, &command.files), (flags.how(), &flags.accept_loss), flags.output).await;
+        return show_plan(client, inputs, &command.files, flags.how(), &flags.accept_loss, flags.output).await;
     }
     let (stack, last) = read(inputs, client, flags.how(), flags.reading()).await?;
-    build_and_apply(&command, client, (stack, inputs.names().join(", ")), last).await
+    build_and_apply(&command, client, stack, inputs.names().join(", "), last).await
 }
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
     show_plan(
         client,
-        (&flags.inputs, &FileFlags::default()),
-        (How { force: false, prune: Prune::Owned }, &[]),
+        &flags.inputs,
+        &FileFlags::default(),
+        How { force: false, prune: Prune::Owned },
+        &[],
         flags.output,
     )
     .await
@@ -194,8 +196,10 @@ pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
 
 async fn show_plan(
     client: &Client,
-    (inputs, sent): (&InputFlags, &FileFlags),
-    (how, accepted): (How, &[String]),
+    inputs: &InputFlags,
+    sent: &FileFlags,
+    how: How,
+    accepted: &[String],
     output: Output,
 ) -> anyhow::Result<()> {
     let (stack, last) = read(inputs, client, how, Reading::ForPlan).await?;
@@ -262,9 +266,10 @@ async fn read(
     }
     let opened = given.open();
     // With `--prune`, objects that came from other files are removed, so they must not be referenced.
-    let objects =
-        last.iter().flatten().next().filter(|_| how.prune != Prune::Labelled).map(|last| &last.wanted.objects[..]);
-    let objects = objects.unwrap_or_default();
+    let objects = match &last {
+        Ok(Some(last)) if how.prune != Prune::Labelled => &last.wanted.objects[..],
+        _ => &[],
+    };
     let cluster = match &last {
         _ if !(opened.is_sound() && opened.has_manifests(objects)) => StackContext::default(),
         Ok(_) => cluster::context(client, &opened.name).await?,
@@ -276,7 +281,9 @@ async fn read(
         stack.select(&inputs.service).map_err(|why| anyhow::anyhow!("--service: {why}"))?;
     }
     checkout::inspect(&mut stack, client, &inputs.import)?;
-    if let (Some(production), false) = (given.production(&stack.name), inputs.is_of_repository()) {
+    if let Some(production) = given.production(&stack.name)
+        && !inputs.is_of_repository()
+    {
         checkout::keep_apart(&mut stack, &production, client).await?;
     }
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
@@ -298,7 +305,8 @@ async fn last_revision(client: &Client, stack: &str, reading: Reading) -> anyhow
 async fn build_and_apply(
     command: &ApplyCommand,
     client: &Client,
-    (mut stack, source): (Stack, String),
+    mut stack: Stack,
+    source: String,
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
     production_dotenv::check(&stack, !command.no_build)?;
@@ -378,7 +386,7 @@ pub async fn apply(
     // Without a release, nothing has changed and no service is awaited.
     let Some(number) = release else { return Ok(()) };
     let stopped = || "stopped waiting; the cluster has all changes, and continues to apply them".to_owned();
-    interrupt.or(wait::wait(client, (&request.wanted, number), flags.wait, timeout, show), stopped).await
+    interrupt.or(wait::wait(client, &request.wanted, number, flags.wait, timeout, show), stopped).await
 }
 
 /// The failures of an apply, and what the user can do.

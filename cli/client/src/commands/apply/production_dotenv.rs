@@ -29,7 +29,10 @@ pub fn check(stack: &Stack, builds: bool) -> anyhow::Result<()> {
         ensure!(!is_sent, refusal(format!("the mount of {written}"), ".skepignore"));
     }
     for service in &stack.parts.services {
-        if let (Some(build), true) = (service.build.as_ref().filter(|build| missing_source(build).is_none()), builds) {
+        if let Some(build) = &service.build
+            && missing_source(build).is_none()
+            && builds
+        {
             let is_copied = BuildInputs::read(build, &[])?.reads(&dotenv);
             ensure!(!is_copied, refusal(format!("the build of {}", service.key), ".dockerignore"));
         }

@@ -62,7 +62,8 @@ pub enum Until {
 /// A release that has failed or is superseded, the time limit, and a cluster that is unreachable for long.
 pub async fn wait(
     client: &Client,
-    (wanted, number): (&Wanted, u64),
+    wanted: &Wanted,
+    number: u64,
     until: Until,
     timeout: Duration,
     show: Show,
@@ -152,7 +153,9 @@ struct Report {
 
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.end.iter().try_for_each(|end| write!(f, "\n  {end}"))?;
+        if let Some(end) = &self.end {
+            write!(f, "\n  {end}")?;
+        }
         if !self.lines.is_empty() {
             f.write_str("\n  the last lines of its log:")?;
         }

@@ -57,7 +57,7 @@ pub async fn run(command: &ApplyCommand, client: &Client) -> anyhow::Result<()> 
         let before = sources.look().await?.0;
         let applied = async {
             let (stack, last) = read?;
-            build_and_apply(command, client, (stack, command.inputs.names().join(", ")), last).await
+            build_and_apply(command, client, stack, command.inputs.names().join(", "), last).await
         };
         let work = async {
             tokio::select! {

@@ -41,7 +41,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
             whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
             whole.directives.life_cycles.extend(last.directives.life_cycles.get(name).map(|own| (name.clone(), *own)));
             whole.directives.builds.extend(last.directives.builds.get(name).map(|built| (name.clone(), built.clone())));
-            super::variables::keep(name, (last, wanted), &mut whole);
+            super::variables::keep(name, last, wanted, &mut whole);
             if !plan.followed.contains_key(name) {
                 whole.unsettled.extend(last.unsettled.get(name).map(|paths| (name.clone(), paths.clone())));
             }

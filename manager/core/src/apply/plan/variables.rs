@@ -10,7 +10,10 @@ use skep_proto::reference::{full_image, without_digest};
 use super::{Observed, Wanted};
 
 pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
-    let (Some(now), false) = (&wanted.directives.variables, wanted.is_rollback) else { return Vec::new() };
+    if wanted.is_rollback {
+        return Vec::new();
+    }
+    let Some(now) = &wanted.directives.variables else { return Vec::new() };
     let known = observed.last.as_ref().and_then(|last| last.directives.variables.as_ref());
     let specs = |service: &String| {
         let present = &observed.services.get(service)?.spec;
@@ -53,7 +56,7 @@ pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
 
 /// Copies the last revision's record of variables into the `next` revision, for a service that is not in the given
 /// files.
-pub(super) fn keep(service: &str, (last, given): (&Wanted, &Wanted), next: &mut Wanted) {
+pub(super) fn keep(service: &str, last: &Wanted, given: &Wanted, next: &mut Wanted) {
     let all = (&last.directives.variables, &given.directives.variables, &mut next.directives.variables);
     let (Some(last), Some(given), Some(next)) = all else { return };
     next.set.extend(last.set.iter().filter(|name| !given.unset.contains_key(*name)).cloned());

@@ -183,10 +183,10 @@ impl Project<'_> {
 
     /// The node on which the group must run because its data is there, if there is one.
     fn present_place(&self, group: &Group) -> Option<NodeId> {
-        let only = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|_| nodes.len() == 1);
+        let only = |nodes: &BTreeSet<NodeId>| if nodes.len() == 1 { nodes.first().copied() } else { None };
         let is_allowed = |node: &NodeId| group.allowed.as_ref().is_none_or(|nodes| nodes.contains(node));
         let is_gone = |node: &NodeId| self.state.node(*node).is_none();
-        let fixed = group.allowed.as_ref().and_then(only).filter(|_| group.is_fixed());
+        let fixed = if group.is_fixed() { group.allowed.as_ref().and_then(only) } else { None };
         fixed.or_else(|| {
             only(&group.owners).filter(|node| is_allowed(node) && (is_gone(node) || self.suits(&group.members, *node)))
         })
@@ -213,9 +213,9 @@ impl Project<'_> {
         let mut is_news = false;
         for position in &group.members {
             let member = &mut self.members[*position];
-            member.storage.nodes = match node.filter(|_| group.is_fixed()) {
-                Some(node) => vec![node],
-                None => group.allowed.iter().flatten().copied().collect(),
+            member.storage.nodes = match node {
+                Some(node) if group.is_fixed() => vec![node],
+                _ => group.allowed.iter().flatten().copied().collect(),
             };
             member.storage.home = if needs_home { node } else { member.record().and_then(|record| record.home) };
             if group.linked.contains(position) {

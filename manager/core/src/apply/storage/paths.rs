@@ -90,9 +90,10 @@ impl Project<'_> {
             let record = one.spec.storage.as_deref();
             let imports = record.iter().flat_map(|record| &record.relative).map(|own| (own.import.clone(), true));
             let paths = host_paths(&one.spec).chain(imports).filter(|(own, _)| !own.is_empty() && overlap(own, path));
-            let Some(writes) = paths.map(|(_, writes)| writes).max().filter(|_| !is_spread(&one.spec)) else {
+            let Some(writes) = paths.map(|(_, writes)| writes).max() else { continue };
+            if is_spread(&one.spec) {
                 continue;
-            };
+            }
             let nodes = if writes { &mut writing } else { &mut reading };
             match record.map(|record| &record.nodes[..]) {
                 Some([only]) => nodes.extend([*only]),
@@ -162,7 +163,10 @@ impl Project<'_> {
         };
         let filled = self.having(one, |found| !found.is_empty);
         let having = self.having(one, |_| true);
-        let own = self.checkout.node.filter(|_| self.folders.iter().any(|folder| overlap(folder, root)));
+        let own = match self.checkout.node {
+            Some(node) if self.folders.iter().any(|folder| overlap(folder, root)) => Some(node),
+            _ => None,
+        };
         let nodes = suitable(recorded.or(own).into_iter().collect()).or_else(|| suitable(filled.clone()));
         let is_known_empty = |node: &NodeId| self.facts.surveys.contains_key(node) && !filled.contains(node);
         let left = if nodes.is_none() { recorded.filter(|node| !is_known_empty(node)) } else { None };

@@ -132,7 +132,8 @@ impl Project<'_> {
         let mut asked = Vec::new();
         for member in &self.members {
             for (target, path) in &member.relative {
-                let (Some(present), found) = (&member.present, self.client_path(path)) else { continue };
+                let Some(present) = &member.present else { continue };
+                let found = self.client_path(path);
                 let Some(source) = member.present_mount(target).and_then(Mount::host_path) else { continue };
                 let may_be = RelativeMount { path: path.clone(), ..RelativeMount::default() }.may_be(source);
                 let is_recorded = member.record().is_some_and(|record| record.relative_at(target).is_some());
@@ -162,7 +163,8 @@ impl Project<'_> {
         };
         self.folders = folders(trees);
         for (path, place) in trees.iter_mut() {
-            let (Place::Folder(source), found) = (&*place, self.client_path(path)) else { continue };
+            let Place::Folder(source) = &*place else { continue };
+            let found = self.client_path(path);
             let is_gone = self.recorded_nodes(source, None) == [*node].into() && !survey.paths.contains_key(source);
             if is_gone && found.kind != PathKind::Missing && *source != found.absolute {
                 self.result.notes.push(format!("{path} is {} from now on, because {source} is gone", found.absolute));
@@ -219,7 +221,8 @@ impl Project<'_> {
 
     fn note_unsent(&mut self, uses: &BTreeMap<String, Use>, trees: &Trees) {
         for path in uses.keys() {
-            let (Some((root, Place::Folder(source))), found) = (find(trees, path), self.client_path(path)) else {
+            let found = self.client_path(path);
+            let Some((root, Place::Folder(source))) = find(trees, path) else {
                 continue;
             };
             let source = format!("{source}{}", below(root, path).unwrap_or_default());

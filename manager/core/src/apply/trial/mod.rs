@@ -36,7 +36,7 @@ pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, stat
             return Vec::new();
         }
     }
-    review::add_to(plan, wanted, (state, &*trial.state()))
+    review::add_to(plan, wanted, state, &*trial.state())
 }
 
 fn reserved_names(plan: &Plan) -> Vec<Refusal> {

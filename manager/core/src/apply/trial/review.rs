@@ -8,12 +8,15 @@ use skep_proto::model::node::Allowance;
 use skep_proto::model::stack::plan::{Plan, Refusal, Step};
 use skep_proto::model::stack::wanted::Wanted;
 
+/// A service, and the allowances that its node lacks for it.
+struct Lacking<'a> {
+    name: &'a String,
+    node: String,
+    missing: Vec<Allowance>,
+}
+
 /// `after` is the state with the whole release applied. Returns warnings.
-pub fn add_to(
-    plan: &mut Plan,
-    wanted: &Wanted,
-    (before, after): (&dyn ClusterState, &dyn ClusterState),
-) -> Vec<String> {
+pub fn add_to(plan: &mut Plan, wanted: &Wanted, before: &dyn ClusterState, after: &dyn ClusterState) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut lacking = Vec::new();
     for step in &plan.steps {
@@ -34,11 +37,11 @@ pub fn add_to(
         }
         // Under Swarm and Kubernetes, tasks wait for such a node.
         if wanted.dialect_of(name) == Dialect::Compose && !wanted.is_rollback {
-            lacking.extend(review.lacking.map(|(node, missing)| (name, node, missing)));
+            lacking.extend(review.lacking.map(|(node, missing)| Lacking { name, node, missing }));
         }
     }
-    for (name, node, missing) in &lacking {
-        let all = words(lacking.iter().filter(|other| other.1 == *node).flat_map(|other| &other.2));
+    for Lacking { name, node, missing } in &lacking {
+        let all = words(lacking.iter().filter(|other| other.node == *node).flat_map(|other| &other.missing));
         let message = format!(
             "the service {name} needs a node that allows {}, which can give it control of that node: to allow that, \
              run `skep node policy {node} --allow {all}`",

@@ -143,7 +143,7 @@ pub fn configs(label: &str, bytes: &[u8]) -> Vec<ConfigSpec> {
     let total = bytes.len().div_ceil(PART_BYTES);
     let mut all = Vec::new();
     for (data, position) in bytes.chunks(PART_BYTES).zip(1..) {
-        let mut annotations = as_configs::annotations(STACK, 0, (position, total));
+        let mut annotations = as_configs::annotations(STACK, 0, position, total);
         annotations.name = format!("{STACK}.revision.{label}.{position}");
         annotations.labels.insert(REVISION_LABEL.into(), label.into());
         all.push(ConfigSpec { annotations, data: data.to_vec().into(), templating: None });

@@ -78,7 +78,10 @@ impl Cache {
     }
 
     pub fn save(self) {
-        let Some(file) = self.file.filter(|_| self.has_news) else { return };
+        if !self.has_news {
+            return;
+        }
+        let Some(file) = self.file else { return };
         let made = file.parent().map_or(Ok(()), |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder));
         // A home that cannot be written is no reason to fail.
         let _ = made.and_then(|()| replace(&file, &self.used, Kind::SharedSecret));

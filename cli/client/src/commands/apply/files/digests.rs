@@ -28,7 +28,7 @@ pub fn of(root: &Path, project: &Path) -> Option<Digests> {
         Some(names) => read(root, names.iter().map(|name| root.join(OsStr::from_bytes(name))).collect(), true),
         None => {
             let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
-            let (ignore, prefix, _) = source.ignore().ok()?;
+            let super::scan::Exclusions { ignore, prefix, .. } = source.ignore().ok()?;
             let is_ignored =
                 |path: &PathBuf| ignore.excludes(&join(prefix, path.trim_prefix(root).as_os_str().as_bytes()));
             read(root, walk(root, MAX_UNTRACKED)?.into_iter().filter(|path| !is_ignored(path)).collect(), false)

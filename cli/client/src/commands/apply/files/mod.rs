@@ -50,7 +50,7 @@ pub(super) fn is_tracked(folder: &Path, name: &str) -> bool {
 pub(super) fn sends(root: &Path, project: &Path, file: &Path) -> anyhow::Result<bool> {
     let Ok(rest) = file.strip_prefix(root) else { return Ok(false) };
     let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
-    let (ignore, prefix, _) = source.ignore()?;
+    let scan::Exclusions { ignore, prefix, .. } = source.ignore()?;
     Ok(!ignore.excludes(&join(prefix, rest.as_os_str().as_encoded_bytes())))
 }
 
@@ -105,8 +105,8 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
             let found = scan::scan(&new, &mut budget, cache::folder().as_deref());
             found.map(|found| (found, budget))
         });
-        let found;
-        (found, budget) = scanning.await.context("reading the mounted files")??;
+        let (found, remaining) = scanning.await.context("reading the mounted files")??;
+        budget = remaining;
         listings.extend(found);
         for (path, need) in answer.needs {
             let offer = request.offers.paths.entry(path.clone()).or_default();

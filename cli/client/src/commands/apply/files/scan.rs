@@ -60,6 +60,15 @@ pub fn scan(
     sent.map(|(source, found)| Ok((source.path.clone(), source.list(found, caches)?))).collect()
 }
 
+/// What is not sent of a [`Source`].
+pub(super) struct Exclusions<'a> {
+    pub ignore: Ignore,
+    /// The source's path below the folder that the patterns refer to.
+    pub prefix: &'a [u8],
+    /// The file with the patterns.
+    pub file: PathBuf,
+}
+
 impl Source {
     /// Adds all that an apply would notice, without reading any content.
     pub fn look(&self, seen: &mut impl Hasher) {
@@ -79,7 +88,7 @@ impl Source {
     }
 
     /// The patterns, and the root's path as they see it. A folder outside the project has its own.
-    pub(super) fn ignore(&self) -> anyhow::Result<(Ignore, &[u8], PathBuf)> {
+    pub(super) fn ignore(&self) -> anyhow::Result<Exclusions<'_>> {
         let inside = self.root.strip_prefix(&self.project).ok();
         let file = if inside.is_some() { &self.project } else { &self.root }.join(IGNORE_FILE);
         let content = match fs::read(&file) {
@@ -88,11 +97,12 @@ impl Source {
         };
         let text = decode(&content).context(file.display().to_string())?;
         let ignore = Ignore::new(&Ignore::lines(&text)).context(file.display().to_string())?;
-        Ok((ignore, inside.map_or(&b""[..], |inside| inside.as_os_str().as_bytes()), file))
+        let prefix = inside.map_or(&b""[..], |inside| inside.as_os_str().as_bytes());
+        Ok(Exclusions { ignore, prefix, file })
     }
 
     fn walk(&self, budget: &mut Budget) -> anyhow::Result<Vec<Found>> {
-        let (ignore, prefix, file) = self.ignore()?;
+        let Exclusions { ignore, prefix, file } = self.ignore()?;
         let way_out = format!("name it in {}, or keep the cluster's with `--keep-data {}`", file.display(), self.path);
         let unreadable = |path: &[u8], error: io::Error| {
             anyhow!(
