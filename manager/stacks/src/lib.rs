@@ -1,14 +1,13 @@
 //! Applies of stacks: a manager decides what changes and writes it, and the leader judges the release.
 //!
 //! ```text
-//! skep apply, dashboard -> stacks.rs -> decide.rs:       asks the core for the plan and the changes
-//!                                       transactions.rs: writes the release with its specs, and the changes
-//!                                       planner.rs:      on the leader, asks the core for the verdict and the undo
+//! skep apply, dashboard -> stacks.rs -> apply/:     admits, gathers, decides, completes and writes
+//!                                       planner.rs: on the leader, asks the core for the verdict and the undo
 //! ```
 
 mod amendment;
+mod apply;
 mod credentials;
-mod decide;
 mod export;
 pub mod files;
 pub mod follow;

@@ -43,7 +43,7 @@ impl OpenImages {
 
     /// Pins services to what their images stand for now. Returns warnings.
     pub async fn pin(
-        self,
+        &self,
         backend: &Backend,
         state: &dyn ClusterState,
         wanted: &mut Wanted,

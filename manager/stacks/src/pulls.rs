@@ -20,6 +20,7 @@ const MAX_PARALLEL: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An image of a service whose tag is looked up.
+#[derive(Clone)]
 pub struct Due {
     service: String,
     image: String,

@@ -4,48 +4,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::apply::{Change, Object, Remarks};
-use skep_backend::control::Resolve;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane, Documents};
-use skep_io::task::boxed;
 use skep_io::thread::Workers;
 use skep_manifest::export::Exported;
 use skep_manifest::kube::known::StackContext;
 use skep_operations::{Backend, Surveys};
 use skep_proto::labels::FAILED_LABEL;
-use skep_proto::model::image_transfer::ImageCopies;
+use skep_proto::model::NodeId;
+use skep_proto::model::stack;
 use skep_proto::model::stack::release::{Release, State};
-use skep_proto::model::stack::wanted::Wanted;
-use skep_proto::model::stack::{self, Stack};
-use skep_proto::model::{Dialect, NodeId};
 
-use crate::decide::{self, Decision};
-use crate::pins::OpenImages;
-use crate::protection::images;
 use crate::release::{self, ReleaseStatus, StoredRelease};
-use crate::storage::Resolver;
-use crate::transactions::Transactions;
-use crate::unattended::Shortfall;
-use crate::{
-    Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, files, kept_images,
-    networks,
-};
-
-/// Services whose images are looked up at a time.
-const PARALLEL_PINS: usize = 16;
+use crate::{Answer, ExportFormat, Progress, Request, Revision, StackError, StackLimit};
 
 /// The stacks of the cluster, as one manager serves them.
 pub struct Stacks {
-    documents: Arc<dyn Documents>,
+    pub(crate) documents: Arc<dyn Documents>,
     /// Looks for backups of new volumes.
-    control: Option<Arc<dyn ControlPlane>>,
-    node: Option<NodeId>,
-    workers: Workers,
-    surveys: Option<Arc<dyn Surveys>>,
+    pub(crate) control: Option<Arc<dyn ControlPlane>>,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) workers: Workers,
+    pub(crate) surveys: Option<Arc<dyn Surveys>>,
     /// Looks up images, sends files, and names the author.
-    backend: Option<Backend>,
-    limit: Option<StackLimit>,
+    pub(crate) backend: Option<Backend>,
+    pub(crate) limit: Option<StackLimit>,
 }
 
 impl Stacks {
@@ -85,205 +68,6 @@ impl Stacks {
             .into());
         }
         self.apply_now(request).await
-    }
-
-    /// The same during a restore.
-    #[boxed]
-    pub(crate) async fn apply_now(&self, request: Request) -> Result<Answer, StackError> {
-        let limit = self.limit.clone();
-        let (mut request, open, sealed) = self
-            .compute(move |state| {
-                let mut request = request;
-                decide::check(&request)?;
-                if let Some(limit) = &limit {
-                    limit.check_stack(&request.wanted.name)?;
-                }
-                crate::previews::shape(&mut request, state)?;
-                request.wanted.sources.iter_mut().for_each(|sources| sources.is_limited |= limit.is_some());
-                let open = (OpenImages::of(&request, state), crate::pulls::due(&request, state));
-                let sealed = crate::sealed::open(&mut request, state);
-                Ok((request, open, sealed))
-            })
-            .await?;
-        if !sealed.refusals.is_empty() {
-            return Ok(Answer { refusals: sealed.refusals, ..Answer::default() });
-        }
-        let resolve = request.resolve;
-        let mut shortfall = Shortfall::new(&request, sealed.omissions);
-        let mut warnings = Vec::new();
-        // A revision has the digests that it had.
-        if !request.wanted.is_rollback
-            && let Some(backend) = self.backend.as_ref()
-        {
-            shortfall.images = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
-            warnings = open.0.pin(backend, &*self.documents.state(), &mut request.wanted, resolve).await;
-        }
-        let resolver = self.resolver().await?;
-        let (mut request, remarks) = resolver.run(request).await?;
-        let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
-        let mut remarks = Remarks { author: author.clone(), ..remarks };
-        let missing = self.check_images(&request).await;
-        request.dry_run |= !missing.is_empty();
-        let mut attached = match &self.backend {
-            Some(backend) => files::attach(backend, &mut request).await?,
-            None => files::Attached::default(),
-        };
-        if let Some(question) = attached.question() {
-            return Ok(question);
-        }
-        warnings.extend(self.secure_builds(&request).await?);
-        remarks.losses.append(&mut attached.losses);
-        if let Some(control) = &self.control {
-            resolver.find_backups(&request, &mut remarks, &**control).await;
-        }
-        warnings.append(&mut remarks.warnings);
-        let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
-        let is_compose = request.wanted.has(Dialect::Compose);
-        if is_compose
-            && !request.how.force
-            && let Some(surveys) = self.surveys.as_deref()
-        {
-            remarks.misdirected = release::ports::misdirected(surveys, &*self.documents.state(), &request.wanted).await;
-        }
-        let name = request.wanted.name.clone();
-        let limit = self.limit.clone();
-        let containers = remarks.takeover.clone();
-        shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
-        let Decision { mut answer, apply } = self
-            .compute(move |state| {
-                let stack = &request.wanted.name;
-                if !request.dry_run && release::is_changing(state, stack) {
-                    return Err(StackError::Conflict(stack.clone()));
-                }
-                let decision = decide::decide(&request, remarks, state)?;
-                if let (Some(limit), Some(apply)) = (&limit, &decision.apply) {
-                    limit.check_changes(stack, &apply.changes, state)?;
-                }
-                Ok(decision)
-            })
-            .await?;
-        answer.refusals.extend(missing);
-        answer.warnings.extend(warnings);
-        attached.add_to(&mut answer);
-        shortfall.add_to(&mut answer);
-        let (Some(mut apply), Some(_)) = (apply, &answer.accepted) else {
-            if answer.accepted.is_some() {
-                answer.warnings.extend(takeover.await);
-            }
-            return Ok(answer);
-        };
-        self.mark_foreign_images(&name).await?;
-        if resolve != ResolveImage::Never {
-            answer.warnings.extend(self.pin(&mut apply.changes).await);
-        }
-        if is_compose && let Some(surveys) = self.surveys.as_deref() {
-            release::ports::record(surveys, &*self.documents.state(), &containers, &mut apply.changes).await;
-            release::ports::record_pages(surveys, &*self.documents.state(), &mut apply.changes).await;
-        }
-        let mut services = apply.changes.iter().filter_map(Change::service);
-        answer.warnings.extend(services.find_map(|spec| skep_backend::gateway::terms(spec, &*self.documents.state())));
-        release::describe(&mut apply.release.release, &answer, author);
-        let packed = self.compute(move |state| {
-            kept_images::record(&mut apply, state);
-            Ok(Transactions::of(apply, state))
-        });
-        let writing = packed.await?.run(Arc::clone(&self.documents), self.workers);
-        let writing = skep_io::task::spawn(async { Ok::<_, StackError>((writing.await?, takeover.await)) });
-        let (number, unstopped) = writing.await.map_err(internal)??;
-        answer.warnings.extend(unstopped);
-        answer.accepted.iter_mut().for_each(|accepted| {
-            accepted.apply = Some(number);
-            accepted.release = Some(number);
-        });
-        Ok(answer)
-    }
-
-    /// Before a limited client's first task, so that none inherits the labels of its image.
-    async fn mark_foreign_images(&self, name: &str) -> Result<(), ControlError> {
-        let (Some(control), Some(_)) = (&self.control, &self.limit) else { return Ok(()) };
-        let mark = |stored: Option<Stack>| {
-            Ok(Stack { has_foreign_images: true, ..stored.unwrap_or_else(|| Stack::new(name)) })
-        };
-        skep_operations::documents::change(&**control, (name, stack::NAME), mark).await.map(drop)
-    }
-
-    async fn resolver(&self) -> Result<Resolver<'_>, ControlError> {
-        let state = self.documents.current_state().await?;
-        let surveys = self.surveys.as_deref();
-        Ok(Resolver { state, surveys, node: self.node, limit: self.limit.as_ref(), workers: self.workers })
-    }
-
-    /// Plans the use of networks from outside the stack. Returns what follows an accepted apply: it removes the bridges and
-    /// stops the containers that the stack replaces, and yields warnings.
-    async fn take_over(
-        &self,
-        wanted: &mut Wanted,
-        remarks: &mut Remarks,
-    ) -> Result<impl Future<Output = Vec<String>> + use<>, StackError> {
-        let mut bridges = Vec::new();
-        if let (Some(backend), Some(_), None) = (&self.backend, &wanted.checkout, &self.limit) {
-            let state = self.documents.state();
-            networks::share(wanted, remarks, &*state);
-            bridges = networks::adopt(backend, wanted, remarks, &*state).await.map_err(internal)?;
-        }
-        let backend = self.backend.clone();
-        let containers = remarks.takeover.clone();
-        Ok(async move {
-            [networks::remove(backend.clone(), bridges).await, crate::takeover::stop(containers, backend).await]
-                .concat()
-        })
-    }
-
-    /// Refuses a rollback whose images are gone. This node may be the only one that has those of an apply, and never
-    /// run a task with them, so it learns here that a stack uses them.
-    async fn check_images(&self, request: &Request) -> Vec<skep_proto::model::stack::plan::Refusal> {
-        let Some(backend) = &self.backend else { return Vec::new() };
-        if !request.dry_run {
-            backend.engine.mark_stack_images(&request.wanted.name, self.own_images(&request.wanted)).await;
-        }
-        let state = self.documents.state();
-        if request.wanted.is_rollback { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
-    }
-
-    /// A limited token may name any image, but must not have those of others marked, which leads to their removal.
-    fn own_images(&self, wanted: &Wanted) -> Vec<String> {
-        let state = self.documents.state();
-        let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
-        kept_images::of_stack(wanted).into_iter().filter(is_own).collect()
-    }
-
-    /// Copies the images that were built from a commit to a second node, and returns warnings. The next leader does not
-    /// build again for a release that has begun, so its images must outlive this one.
-    async fn secure_builds(&self, request: &Request) -> Result<Vec<String>, StackError> {
-        let (Some(backend), Some(_), false) = (&self.backend, &request.unattended, request.dry_run) else {
-            return Ok(Vec::new());
-        };
-        let state = self.documents.state();
-        let mut warnings = Vec::new();
-        for image in self.own_images(&request.wanted).iter().filter(|image| request.is_built(image)) {
-            let ImageCopies { error, .. } = images::secure(backend, &*state, image, &request.wanted.name).await?;
-            if !error.is_empty() {
-                warnings.push(format!("the image {image} has no second copy yet: {error}"));
-            }
-        }
-        Ok(warnings)
-    }
-
-    /// Pins the images of new and changed services. What a name stands for depends on the node that the user works on.
-    /// Returns warnings.
-    async fn pin(&self, changes: &mut [Change]) -> Vec<String> {
-        let Some(backend) = &self.backend else { return Vec::new() };
-        let mut searches = Vec::new();
-        for Change { name, wanted, .. } in changes {
-            if let Object::Service { spec, replaces, .. } = wanted {
-                let changed = replaces.is_some().then_some(name.as_str());
-                searches.push(backend.pin_images(spec, changed, Resolve::Changed));
-            }
-        }
-        let mut warnings = stream::iter(searches).buffered(PARALLEL_PINS).concat().await;
-        warnings.sort();
-        warnings.dedup();
-        warnings
     }
 
     /// The progress of an apply, or without a number of the last one. Waits up to `wait` for its end.
@@ -387,7 +171,7 @@ impl Stacks {
     }
 
     /// Runs `work` on the current state and on a thread of its own: large stacks take seconds.
-    async fn compute<T: Send + 'static>(
+    pub(crate) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn ClusterState) -> Result<T, StackError> + Send + 'static,
     ) -> Result<T, StackError> {

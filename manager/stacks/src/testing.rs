@@ -14,7 +14,7 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Service, TaskState};
 
-use crate::decide::{Decision, decide};
+use crate::apply::decide::{Decision, plan};
 use crate::release::StoredRelease;
 use crate::transactions::Transactions;
 use crate::{Answer, Releases, Request, Revision, StackError};
@@ -101,7 +101,7 @@ impl Cluster {
     pub fn decide(&mut self, request: &Request) -> Decision {
         let state = self.state();
         let takeover = std::mem::take(&mut self.takeover);
-        decide(request, Remarks { takeover, ..Remarks::default() }, &*state).unwrap()
+        plan(request, Remarks { takeover, ..Remarks::default() }, &*state).unwrap()
     }
 
     /// An apply that is decided, and not written yet.

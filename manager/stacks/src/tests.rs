@@ -10,7 +10,8 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
 use crate::StackError;
-use crate::decide::{check, decide};
+use crate::apply::admit::check;
+use crate::apply::decide::plan;
 use crate::release::{self, StoredRelease};
 use crate::testing::{Cluster, STACK};
 
@@ -201,7 +202,7 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
     let mut cluster = Cluster::new();
     let early = cluster.request(&file(&["a"], "x:1", "one"));
     cluster.apply(&file(&["b"], "x:1", "one"));
-    assert!(matches!(decide(&early, Default::default(), &*cluster.state()), Err(StackError::Conflict(_))));
+    assert!(matches!(plan(&early, Default::default(), &*cluster.state()), Err(StackError::Conflict(_))));
 }
 
 #[test]

@@ -96,13 +96,13 @@ impl Shortfall {
     }
 
     /// Adds warnings. An unattended apply with any omission is refused instead.
-    pub fn add_to(self, answer: &mut Answer) {
-        answer.pulled = self.pulled;
+    pub fn add_to(&self, answer: &mut Answer) {
+        answer.pulled.clone_from(&self.pulled);
         let has_omissions = !(self.omissions.is_empty() && answer.omissions.is_empty());
         let services: BTreeSet<_> = self.images.iter().map(|missing| missing.about.clone()).collect();
-        for text in self.omissions.into_iter().chain(self.images.into_iter().map(|missing| missing.message)) {
+        for text in self.omissions.iter().chain(self.images.iter().map(|missing| &missing.message)) {
             answer.warnings.push(text.clone());
-            answer.omissions.push(text);
+            answer.omissions.push(text.clone());
         }
         if !self.is_unattended || (answer.refusals.is_empty() && answer.omissions.is_empty()) {
             return;
@@ -128,7 +128,7 @@ impl Shortfall {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::decide::{Decision, decide};
+    use crate::apply::decide::{Decision, plan};
     use crate::testing::Cluster;
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         let cluster = Cluster::new();
         let outcome = |unattended| {
             let request = Request { unattended, ..cluster.request("services: {a: {image: x}}") };
-            let Decision { mut answer, .. } = decide(&request, Default::default(), &*cluster.state()).unwrap();
+            let Decision { mut answer, .. } = plan(&request, Default::default(), &*cluster.state()).unwrap();
             Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
             (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `storage` | what the mounts of a Compose file become, before the plan |
 //! | `observe`, `plan` | which objects change, from the files, the cluster and the last revision |
-//! | `writers`, `environments` | whether two services, or two stacks, would write to the same data |
+//! | `guards` | what the plan would lose or break; `writers` and `environments` are two of its checks |
 //! | `one_offs` | which migrations and jobs run again |
 //! | `order`, `trial` | an order of the changes that the admission accepts |
 //! | `begin` | the release: what it waits for, takes over, and keeps for an undo |
@@ -12,6 +12,7 @@
 mod begin;
 mod environments;
 mod first_start;
+mod guards;
 mod observe;
 pub(crate) mod one_offs;
 mod order;
@@ -42,12 +43,12 @@ use self::plan::{Observed, plan, remembered};
 pub(crate) fn decide(
     proposal: &Proposal<'_>,
     mut history: History,
-    mut remarks: Remarks,
+    remarks: Remarks,
     state: &dyn ClusterState,
 ) -> Result<Decision, Unreadable> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, &history);
-    let mut plan = whole_plan(proposal, &history, &observed, &mut remarks, state)?;
+    let mut plan = whole_plan(proposal, &history, &observed, &remarks, state)?;
     let mut warnings = trial::check(&mut plan, wanted, state);
     let mut changes = Vec::new();
     let mut invalid = Vec::new();
@@ -129,30 +130,20 @@ pub(crate) fn new_images(
     specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect()
 }
 
-/// Compares the specs, then adds the API's remarks and the results of checking the tasks and the storage.
+/// Compares the specs, then adds the API's remarks and what the guards find.
 fn whole_plan(
     proposal: &Proposal<'_>,
     history: &History,
     observed: &Observed,
-    remarks: &mut Remarks,
+    remarks: &Remarks,
     state: &dyn ClusterState,
 ) -> Result<Plan, Unreadable> {
     let wanted = proposal.wanted;
     let mut plan = plan(wanted, observed, proposal.how);
-    let networks = remarks.networks.drain(..);
+    let networks = remarks.networks.iter().cloned();
     plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
-    plan.notes.append(&mut remarks.notes);
-    plan.refusals.append(&mut remarks.refusals);
-    remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_program(step, &refusal.about)));
-    plan.refusals.append(&mut remarks.misdirected);
-    plan.losses.append(&mut remarks.losses);
-    let variables = plan::variables::losses(wanted, observed).into_iter();
-    plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
-    writers::check(&mut plan, proposal, state);
-    if !proposal.how.force {
-        plan.refusals.extend(environments::refusal(wanted, history));
-    }
-    plan.losses.extend(environments::shared_storage(wanted, state)?);
+    plan.notes.extend_from_slice(&remarks.notes);
+    guards::check(&mut plan, proposal, history, observed, remarks, state)?;
     one_offs::complete(&mut plan, wanted, observed, state);
     Ok(plan)
 }
@@ -165,13 +156,6 @@ fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed
         _ => None,
     };
     steps.into_iter().filter_map(removal).collect()
-}
-
-/// Whether the service will listen on the same ports as now. That also holds if its tasks are replaced only because a
-/// port published on their node changes.
-fn keeps_program(step: &Step, service: &str) -> bool {
-    let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
-    name == service && !(*replaces_tasks && difference.is_of_task())
 }
 
 /// The services to wait for. `same` is the last revision, if the files are as they were then.

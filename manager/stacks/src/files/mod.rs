@@ -59,16 +59,16 @@ impl Attached {
         (!needs.is_empty()).then(|| Answer { needs, ..Answer::default() })
     }
 
-    pub fn add_to(self, answer: &mut Answer) {
+    pub fn add_to(&self, answer: &mut Answer) {
         // The last line is the summary.
         let summary = answer.text.trim_end().rfind('\n').map_or(0, |end| end + 1);
         answer.text.insert_str(summary, &self.notes.iter().map(|note| format!("files: {note}\n")).collect::<String>());
-        answer.plan.notes.extend(self.notes);
-        answer.warnings.extend(self.warnings);
-        answer.omissions.extend(self.omissions);
-        answer.refusals.extend(self.refusals);
+        answer.plan.notes.extend_from_slice(&self.notes);
+        answer.warnings.extend_from_slice(&self.warnings);
+        answer.omissions.extend_from_slice(&self.omissions);
+        answer.refusals.extend_from_slice(&self.refusals);
         if answer.refusals.is_empty() {
-            answer.needs = self.needs;
+            answer.needs.clone_from(&self.needs);
         }
     }
 }

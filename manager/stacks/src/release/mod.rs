@@ -28,9 +28,10 @@ const MAX_PLAN: usize = 32 << 10;
 const MAX_WARNINGS: usize = 50;
 
 /// Adds what the client is shown.
-pub(crate) fn describe(release: &mut Release, answer: &Answer, author: Option<String>) {
+pub(crate) fn describe(release: &mut Release, answer: &Answer, later_warnings: &[String], author: Option<String>) {
     answer.text[..answer.text.floor_char_boundary(MAX_PLAN)].clone_into(&mut release.plan);
-    release.warnings = answer.warnings.iter().take(MAX_WARNINGS).map(|text| clip(text).to_owned()).collect();
+    let warnings = answer.warnings.iter().chain(later_warnings);
+    release.warnings = warnings.take(MAX_WARNINGS).map(|text| clip(text).to_owned()).collect();
     release.author = author;
 }
 

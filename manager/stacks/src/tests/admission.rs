@@ -12,7 +12,7 @@ use skep_proto::model::stack::wanted::checkout::Checkout;
 use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Node, NodeRole};
 
-use crate::decide::{Decision, decide};
+use crate::apply::decide::{Decision, plan};
 use crate::testing::Cluster;
 use crate::{Answer, Request, StackLimit};
 
@@ -53,7 +53,7 @@ impl Store {
     }
 
     fn decide(&self, request: &Request) -> Decision {
-        decide(request, Default::default(), &*self.0.state()).unwrap()
+        plan(request, Default::default(), &*self.0.state()).unwrap()
     }
 
     /// The store must take every plan that a dry run accepts.

@@ -51,7 +51,7 @@ pub trait SpecRules {
 }
 
 /// What the API has found out before the plan, from nodes, registries and backup targets.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Remarks {
     pub notes: Vec<String>,
     pub refusals: Vec<Refusal>,

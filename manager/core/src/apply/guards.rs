@@ -1,0 +1,46 @@
+//! The guards of an apply: each finds something that the plan would lose or break.
+//!
+//! A refusal stops the apply. A loss stops it unless the request accepts that loss by its name. Every request passes
+//! here, whichever command has sent it. The guards that need answers of nodes have already run, and arrive as remarks.
+
+use skep_cluster::apply::{History, Proposal, Remarks};
+use skep_cluster::state::ClusterState;
+use skep_proto::model::document::Unreadable;
+use skep_proto::model::stack::plan::{Plan, Step};
+
+use super::plan::{Observed, variables};
+use super::{environments, writers};
+
+/// Adds refusals and losses to the plan.
+pub fn check(
+    plan: &mut Plan,
+    proposal: &Proposal<'_>,
+    history: &History,
+    observed: &Observed,
+    remarks: &Remarks,
+    state: &dyn ClusterState,
+) -> Result<(), Unreadable> {
+    let wanted = proposal.wanted;
+    plan.refusals.extend_from_slice(&remarks.refusals);
+    for refusal in &remarks.misdirected {
+        if plan.steps.iter().any(|step| keeps_program(step, &refusal.about)) {
+            plan.refusals.push(refusal.clone());
+        }
+    }
+    plan.losses.extend_from_slice(&remarks.losses);
+    let lost_values = variables::losses(wanted, observed).into_iter();
+    plan.losses.extend(lost_values.filter(|loss| !history.is_variable_undone(&loss.name)));
+    writers::check(plan, proposal, state);
+    if !proposal.how.force {
+        plan.refusals.extend(environments::refusal(wanted, history));
+    }
+    plan.losses.extend(environments::shared_storage(wanted, state)?);
+    Ok(())
+}
+
+/// Whether the service will listen on the same ports as now. That also holds if its tasks are replaced only because a
+/// port published on their node changes.
+fn keeps_program(step: &Step, service: &str) -> bool {
+    let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
+    name == service && !(*replaces_tasks && difference.is_of_task())
+}

@@ -1,0 +1,83 @@
+//! The stage of an apply that decides. The core makes the plan (`manager/core/src/apply`), and this words it. Pure.
+
+use std::sync::Arc;
+
+use skep_backend::apply::{Apply, Proposal, Remarks};
+use skep_backend::state::ClusterState;
+use skep_docker_json::plan::Shown;
+use skep_docker_json::time::rfc3339;
+
+use super::gather::Gathered;
+use crate::{Answer, Request, StackError, StackLimit, Stacks, protection, release, revisions};
+
+pub struct Decision {
+    pub answer: Answer,
+    /// `None` if there is nothing to write.
+    pub apply: Option<Apply>,
+}
+
+impl Stacks {
+    pub(super) async fn decide(&self, gathered: &Arc<Gathered>) -> Result<Decision, StackError> {
+        let gathered = Arc::clone(gathered);
+        let limit = self.limit.clone();
+        self.compute(move |state| decide(&gathered, limit.as_ref(), state)).await
+    }
+}
+
+fn decide(gathered: &Gathered, limit: Option<&StackLimit>, state: &dyn ClusterState) -> Result<Decision, StackError> {
+    let request = &gathered.request;
+    let stack = &request.wanted.name;
+    if !request.dry_run && release::is_changing(state, stack) {
+        return Err(StackError::Conflict(stack.clone()));
+    }
+    let Decision { mut answer, apply } = plan(request, gathered.remarks.clone(), state)?;
+    if let (Some(limit), Some(apply)) = (limit, &apply) {
+        limit.check_changes(stack, &apply.changes, state)?;
+    }
+    answer.refusals.extend_from_slice(&gathered.missing_images);
+    answer.warnings.extend_from_slice(&gathered.warnings);
+    gathered.files.add_to(&mut answer);
+    gathered.shortfall.add_to(&mut answer);
+    let apply = if answer.accepted.is_some() { apply } else { None };
+    Ok(Decision { answer, apply })
+}
+
+/// The core's decision, as an answer.
+pub fn plan(request: &Request, mut remarks: Remarks, state: &dyn ClusterState) -> Result<Decision, StackError> {
+    let stack = &request.wanted.name;
+    let history = revisions::history(state, stack)?;
+    let is_outdated = history.last_number() != request.last_revision;
+    remarks.notes.extend(protection::note(&request.wanted, state)?);
+    remarks.notes.extend(protection::failed_restore(stack, state));
+    let skep_backend::apply::Decision { plan, refusals, warnings, accepted, mut apply } =
+        state.decide_apply(&request.proposal(), history, remarks)?;
+    if is_outdated && accepted.is_some() {
+        return Err(StackError::Conflict(stack.clone()));
+    }
+    let shown = Shown(&plan);
+    if let Some(revision) = apply.as_mut().and_then(|apply| apply.revision.as_mut()) {
+        revision.at = rfc3339(state.now());
+        revision.summary = shown.summary();
+        revision.changes = shown.outline();
+    }
+    let answer =
+        Answer { plan: shown.report(), text: shown.to_string(), refusals, warnings, accepted, ..Answer::default() };
+    Ok(Decision { answer: Answer { allowances: plan.allowances, doubts: plan.doubts, ..answer }, apply })
+}
+
+impl Request {
+    pub(crate) fn proposal(&self) -> Proposal<'_> {
+        Proposal {
+            wanted: &self.wanted,
+            contents: &self.contents,
+            source: &self.source,
+            how: self.how,
+            dry_run: self.dry_run,
+            stop_at_doubts: self.stop_at_doubts,
+            accepted_losses: &self.accepted_losses,
+            completed: self.completed.as_ref(),
+            rules: self,
+            read_replaced: crate::release::replaced::read,
+        }
+    }
+}
