@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_backend::apply::{Accepted, Base64, FileContent};
+use skep_backend::apply::{Accepted, Base64, DroppedHosts, FileContent};
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::plan::Report;
 use skep_docker_json::stack::WantedForm;
@@ -43,6 +43,10 @@ pub struct Request {
     pub dry_run: bool,
     /// Only return the plan if it has [`Answer::doubts`], so that the client can ask its user.
     pub stop_at_doubts: bool,
+    /// The same for [`Answer::dropped_hosts`]. It is sent in the query, because a manager of 0.6.0 refuses a field that
+    /// it does not know.
+    #[serde(skip)]
+    pub stop_at_dropped_hosts: bool,
     /// Accepted and ignored, like the next field: the client of 0.6.0 sends them.
     #[serde(skip_serializing)]
     pub needs_version_11: bool,
@@ -132,6 +136,9 @@ pub struct Answer {
     pub pulled: Vec<String>,
     /// Services that may come from the given files or from others, and are kept.
     pub doubts: Vec<String>,
+    /// One of the warnings names them.
+    #[serde(skip_serializing_if = "DroppedHosts::is_empty")]
+    pub dropped_hosts: DroppedHosts,
     pub warnings: Vec<String>,
     /// The warnings about what is not done as the files say. Where nobody reads warnings, they are failures.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -67,12 +67,16 @@ pub(crate) fn decide(
         warnings.extend(trial::try_out(&mut changes, &mut plan, wanted, state));
     }
     warnings.extend(first_start::warnings(&plan).into_iter().chain(hidden_services(state, wanted)));
+    let dropped_hosts = guards::dropped_hosts(wanted, &history);
+    warnings.extend(dropped_hosts.warning());
     let losses = Loss::unaccepted(&plan.losses, proposal.accepted_losses);
     let refusals = [missing, plan.refusals.clone(), invalid, losses].concat();
     let stack = state.stack(&wanted.name)?;
     let storage = storage::record_after(wanted, state)?;
-    if proposal.dry_run || !refusals.is_empty() || (proposal.stop_at_doubts && !plan.doubts.is_empty()) {
-        return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
+    let has_question = (proposal.stop_at_doubts && !plan.doubts.is_empty())
+        || (proposal.stop_at_dropped_hosts && !dropped_hosts.is_empty());
+    if proposal.dry_run || !refusals.is_empty() || has_question {
+        return Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: None, apply: None });
     }
     let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone() };
     if stack.clone().with(change.clone()) != stack {
@@ -105,7 +109,7 @@ pub(crate) fn decide(
         let release = begin::release(proposal, &plan, &accepted, number, remarks.takeover, state, state.now());
         Apply { release, revision, displaced, changes, unneeded }
     });
-    Ok(Decision { plan, refusals, warnings, accepted: Some(accepted), apply })
+    Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: Some(accepted), apply })
 }
 
 /// See [`ClusterState::new_images`].

@@ -49,7 +49,7 @@ pub fn plan(request: &Request, mut remarks: Remarks, state: &dyn ClusterState) -
     let is_outdated = history.last_number() != request.last_revision;
     remarks.notes.extend(protection::note(&request.wanted, state)?);
     remarks.notes.extend(protection::failed_restore(stack, state));
-    let skep_backend::apply::Decision { plan, refusals, warnings, accepted, mut apply } =
+    let skep_backend::apply::Decision { plan, refusals, warnings, dropped_hosts, accepted, mut apply } =
         state.decide_apply(&request.proposal(), history, remarks)?;
     if is_outdated && accepted.is_some() {
         return Err(StackError::Conflict(stack.clone()));
@@ -62,7 +62,7 @@ pub fn plan(request: &Request, mut remarks: Remarks, state: &dyn ClusterState) -
     }
     let answer =
         Answer { plan: shown.report(), text: shown.to_string(), refusals, warnings, accepted, ..Answer::default() };
-    Ok(Decision { answer: Answer { allowances: plan.allowances, doubts: plan.doubts, ..answer }, apply })
+    Ok(Decision { answer: Answer { allowances: plan.allowances, doubts: plan.doubts, dropped_hosts, ..answer }, apply })
 }
 
 impl Request {
@@ -74,6 +74,7 @@ impl Request {
             how: self.how,
             dry_run: self.dry_run,
             stop_at_doubts: self.stop_at_doubts,
+            stop_at_dropped_hosts: self.stop_at_dropped_hosts,
             accepted_losses: &self.accepted_losses,
             completed: self.completed.as_ref(),
             rules: self,

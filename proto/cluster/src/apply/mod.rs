@@ -17,6 +17,7 @@ use skep_proto::model::stack::release::Release;
 use skep_proto::model::stack::revision::Revision;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{NetworkSpec, ServiceSpec};
+use skep_proto::text::listed;
 
 pub use self::change::{Change, Object, Outdated, Restore, digest, successors};
 pub use self::files::{File, FileContent, files};
@@ -36,6 +37,8 @@ pub struct Proposal<'a> {
     pub dry_run: bool,
     /// Only make the plan if it has [doubts](Plan::doubts).
     pub stop_at_doubts: bool,
+    /// Only make the plan if it has [`Decision::dropped_hosts`].
+    pub stop_at_dropped_hosts: bool,
     pub accepted_losses: &'a BTreeSet<String>,
     /// Set only for a restore: the one-offs that had completed when the restored data was saved.
     pub completed: Option<&'a BTreeSet<String>>,
@@ -72,10 +75,29 @@ pub struct Decision {
     /// If there are any, nothing is changed.
     pub refusals: Vec<Refusal>,
     pub warnings: Vec<String>,
+    /// One of the warnings names them.
+    pub dropped_hosts: DroppedHosts,
     /// `None` if only the plan was made.
     pub accepted: Option<Accepted>,
     /// `None` if there is nothing to write.
     pub apply: Option<Apply>,
+}
+
+/// The hosts that a stack no longer serves after an apply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DroppedHosts(pub Vec<String>);
+
+impl DroppedHosts {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
+        Some(format!("after this apply, the stack no longer serves {}", listed(&self.0, "and")))
+    }
 }
 
 /// The result of an accepted apply. It is sent to clients, so fields may only be added.

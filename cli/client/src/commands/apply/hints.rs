@@ -1,7 +1,5 @@
 //! The hints and warnings that an apply prints in addition to its plan and its result. Pure.
 
-use std::collections::BTreeSet;
-
 use skep_proto::command_line::quote;
 use skep_proto::model::route::Tls;
 use skep_proto::model::stack::wanted::Wanted;
@@ -48,16 +46,6 @@ fn has_closed_ports(wanted: &Wanted, spec: &ServiceSpec) -> bool {
     let is_internal = |name: &str| wanted.networks.get(name).is_some_and(|network| network.internal);
     let networks = &spec.task.networks;
     spec.dialect() == Dialect::Compose && !networks.is_empty() && networks.iter().all(|one| is_internal(&one.target))
-}
-
-/// The hosts that the services of the files had at the last apply, and that no service of the stack has now.
-pub fn dropped_hosts(wanted: &Wanted, last: &Wanted) -> Vec<String> {
-    fn hosts<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a String> {
-        specs.flat_map(ServiceSpec::routes).map(|route| &route.host).filter(|host| !host.is_empty()).collect()
-    }
-    let others = last.services.iter().filter(|(name, _)| !wanted.services.contains_key(*name)).map(|(_, spec)| spec);
-    let served = hosts(wanted.services.values().chain(others));
-    hosts(last.services.values()).difference(&served).map(|host| (*host).clone()).collect()
 }
 
 /// For a service whose log says that it may not write. Sent files keep the owner that they have on the client.

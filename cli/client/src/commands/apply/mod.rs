@@ -311,16 +311,14 @@ async fn build_and_apply(
 ) -> anyhow::Result<()> {
     production_dotenv::check(&stack, !command.no_build)?;
     let offers = command.files.offers(stack.checkout.as_ref())?;
-    if let (Some(last), Some(_)) = (&last, &stack.checkout) {
-        let dropped = hints::dropped_hosts(&skep_proto::model::stack::wanted::Wanted::from(&stack), &last.wanted);
-        may_drop(&dropped, command.how.output == Output::Text && !command.watch && crate::terminal::can_ask())?;
-    }
     if !command.no_build {
         builds::keep_apart(&mut stack);
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
     let request = Request::of(&stack, source, last.as_ref());
-    apply(client, Request { offers, ..request }, Some(&stack), &command.how).await
+    let can_ask = command.how.output == Output::Text && !command.watch && crate::terminal::can_ask();
+    let stop_at_dropped_hosts = can_ask && stack.checkout.is_some();
+    apply(client, Request { offers, stop_at_dropped_hosts, ..request }, Some(&stack), &command.how).await
 }
 
 /// Has the cluster apply a stack, and waits for it and for the services. `files` is `None` for a rollback.
@@ -345,6 +343,12 @@ pub async fn apply(
         ..request
     };
     let mut answer = files::submit(client, &mut request, flags.quiet).await?;
+    let confirmed = if request.stop_at_dropped_hosts { answer.dropped_hosts.warning() } else { None };
+    if let Some(warning) = &confirmed {
+        ensure!(super::confirm(&format!("{}.", super::capitalized(warning)))?, "nothing was changed");
+        request.stop_at_dropped_hosts = false;
+        answer = files::submit(client, &mut request, flags.quiet).await?;
+    }
     let can_ask = flags.output == Output::Text && crate::terminal::can_ask();
     if can_ask && may_allow(&answer)? {
         for (node, words) in &answer.allowances.nodes {
@@ -367,6 +371,7 @@ pub async fn apply(
     if !flags.quiet {
         print(&answer, flags.output)?;
     }
+    answer.warnings.retain(|warning| confirmed.as_ref() != Some(warning));
     answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
     let Accepted { apply, release, .. } = answer.accepted.context("the daemon did not accept the apply")?;
     let show = match flags.output {
@@ -429,17 +434,6 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
         "{}\nskep can run that command now. The allowance then holds for all services on that node.",
         lines.join("\n")
     ))
-}
-
-/// Such as when the variables of staging are applied to production. A script only gets a warning.
-fn may_drop(hosts: &[String], can_ask: bool) -> anyhow::Result<()> {
-    let text = format!("after this apply, the stack no longer serves {}", skep_proto::text::listed(hosts, "and"));
-    match can_ask {
-        _ if hosts.is_empty() => {}
-        true => ensure!(super::confirm(&format!("{}.", super::capitalized(&text)))?, "nothing was changed"),
-        false => eprintln!("warning: {text}"),
-    }
-    Ok(())
 }
 
 fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {
