@@ -172,6 +172,7 @@ mod tests {
             "/skep/dashboard",
             "/skep/stacks/shop/revisions",
             "/skep/stacks/shop/export",
+            "/skep/stacks/shop/rollback",
             "/skep/cluster/backup",
             "/containers/abc/json/../archive",
             "/containers/abc/top?ps_args=auxeww",

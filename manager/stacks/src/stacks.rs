@@ -16,7 +16,7 @@ use skep_proto::model::stack;
 use skep_proto::model::stack::release::{Release, State};
 
 use crate::release::{self, ReleaseStatus, StoredRelease};
-use crate::{Answer, ExportFormat, Progress, Request, Revision, StackError, StackLimit};
+use crate::{Answer, ExportFormat, Progress, Request, Revision, Rollback, StackError, StackLimit};
 
 /// The stacks of the cluster, as one manager serves them.
 pub struct Stacks {
@@ -147,6 +147,12 @@ impl Stacks {
     pub async fn amendment(&self, stack: &str) -> Result<crate::Amendment, StackError> {
         let stack = stack.to_owned();
         self.compute(move |state| crate::amendment::of(state, &stack)).await
+    }
+
+    /// The apply that returns the stack to a revision.
+    pub async fn rollback(&self, stack: &str, rollback: Rollback) -> Result<Request, StackError> {
+        let stack = stack.to_owned();
+        self.compute(move |state| crate::rollback::request(state, &stack, rollback)).await
     }
 
     /// What a client needs to read manifests for the stack.

@@ -17,7 +17,7 @@ use skep_proto::model::{Service, TaskState};
 use crate::apply::decide::{Decision, plan};
 use crate::release::StoredRelease;
 use crate::transactions::Transactions;
-use crate::{Answer, Releases, Request, Revision, StackError};
+use crate::{Answer, Releases, Request, Rollback, StackError};
 
 pub const STACK: &str = "demo";
 
@@ -151,9 +151,8 @@ impl Cluster {
 
     /// Does what `skep stack rollback` does.
     pub fn roll_back(&mut self, number: Option<u64>) -> Answer {
-        let all = self.history().revisions;
-        let found = number.map_or(Revision::previous(&all), |number| all.iter().find(|found| found.number == number));
-        let request = Request::of_rollback(found.unwrap(), all.last().unwrap());
+        let rollback = Rollback { revision: number, keep_secrets: false };
+        let request = crate::rollback::request(&*self.state(), self.stack, rollback).unwrap();
         self.run(Request { how: How { force: false, prune: Prune::Owned }, ..request })
     }
 

@@ -14,7 +14,7 @@ use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::release::State;
 use skep_stack::settings::Values;
-use skep_stack::{Amendment, Answer, Request, Revision, StackError, Unattended};
+use skep_stack::{Amendment, Answer, Request, Revision, Rollback, StackError, Unattended};
 
 use crate::program::duration;
 use crate::shell::{Output, STACK, Shell};
@@ -55,22 +55,26 @@ pub enum Source {
     Swarm(BTreeMap<String, String>),
     /// The files in a repository that the stack follows.
     Commit,
-    Revision,
 }
 
 impl Shell {
     pub async fn apply(&self, source: Source, flags: ApplyFlags) -> anyhow::Result<Output> {
         let revisions = self.stacks.revisions(STACK).await?;
         let mut output = Vec::new();
-        let prune = match source {
-            _ if flags.prune => Prune::Labelled,
-            Source::Swarm(_) => Prune::Nothing,
-            _ if flags.no_prune => Prune::Nothing,
-            _ => Prune::Owned,
-        };
+        let no_prune = flags.no_prune || matches!(source, Source::Swarm(_));
+        let prune = How::of_flags(flags.force, flags.prune, no_prune).prune;
         match self.request(source, &flags, self.stacks.values(STACK).await?, &revisions, &mut output) {
             Ok(request) => self.release(request, prune, &flags, output).await,
             Err(why) => Ok(vec![format!("error: {why}")]),
+        }
+    }
+
+    /// `skep stack rollback`.
+    pub async fn roll_back(&self, flags: ApplyFlags) -> anyhow::Result<Output> {
+        let prune = How::of_flags(flags.force, flags.prune, flags.no_prune).prune;
+        match self.stacks.rollback(STACK, Rollback { revision: flags.revision, keep_secrets: false }).await {
+            Ok(request) => self.release(request, prune, &flags, Vec::new()).await,
+            Err(error) => Ok(vec![format!("error: {error}")]),
         }
     }
 
@@ -142,12 +146,6 @@ impl Shell {
         let environment = match source {
             Source::Files(variables) | Source::Swarm(variables) => variables,
             Source::Commit => BTreeMap::new(),
-            Source::Revision => {
-                let numbered = |number| revisions.iter().find(|revision| revision.number == number);
-                let found = flags.revision.map_or_else(|| Revision::previous(revisions), numbered);
-                let (found, last) = found.zip(revisions.last()).ok_or("the stack has no such revision")?;
-                return Ok(Request::of_rollback(found, last));
-            }
         };
         let input = |name: &String| {
             let text = self.files.get(name).ok_or_else(|| format!("there is no file {name}"))?.clone();

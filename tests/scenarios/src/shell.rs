@@ -148,7 +148,7 @@ impl Shell {
         Ok(match *words {
             ["skep", "apply", ref rest @ ..] => self.apply(Source::Files(variables), flags(rest)?).await?,
             ["skep", "stack", "deploy", ref rest @ ..] => self.apply(Source::Swarm(variables), flags(rest)?).await?,
-            ["skep", "stack", "rollback", ref rest @ ..] => self.apply(Source::Revision, flags(rest)?).await?,
+            ["skep", "stack", "rollback", ref rest @ ..] => self.roll_back(flags(rest)?).await?,
             ["git", "push", ref rest @ ..] => self.apply(Source::Commit, flags(rest)?).await?,
             ["skep", "env", "set", variable] => {
                 let (name, value) = variable.split_once('=').context("write NAME=VALUE")?;

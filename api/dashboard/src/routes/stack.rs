@@ -18,7 +18,7 @@ use skep_proto::model::history::HistoryQuery;
 use skep_proto::model::role::Role;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Timestamp, Version};
-use skep_stack::{Request, StackError, Stacks, is_stack_name, previews, settings};
+use skep_stack::{Request, Rollback, StackError, Stacks, is_stack_name, previews, settings};
 
 use super::apply::{Refused, apply_if_seen};
 use super::page::respond_once;
@@ -188,11 +188,8 @@ pub async fn rollback(
 
 async fn roll_back(backend: Backend, stack: &str, number: u64, seen: Option<String>) -> Result<Outcome, Refused> {
     let stacks = Stacks::new(backend)?;
-    let revisions = stacks.revisions(stack).await?;
-    let Some((found, last)) = revisions.iter().find(|one| one.number == number).zip(revisions.last()) else {
-        return Err(StackError::NotFound(format!("the stack {stack} has no release {number}")).into());
-    };
-    let request = Request { how: How { force: false, prune: Prune::Owned }, ..Request::of_rollback(found, last) };
+    let request = stacks.rollback(stack, Rollback { revision: Some(number), keep_secrets: false }).await?;
+    let request = Request { how: How { force: false, prune: Prune::Owned }, ..request };
     apply_if_seen(&stacks, request, &number.to_string(), seen).await?.map_err(|refusals| {
         Refused(refusals.iter().map(|one| format!("{}: {}", one.about, one.message)).collect::<Vec<_>>().join("\n"))
     })

@@ -15,8 +15,8 @@ use skep_stack::release::ReleaseStatus;
 use skep_stack::sealed::{self, Recipient};
 use skep_stack::settings::Values;
 use skep_stack::{
-    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, RevisionResult, StackContext,
-    StackLimit, Stacks,
+    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, RevisionResult, Rollback,
+    StackContext, StackLimit, Stacks,
 };
 
 use crate::error::ApiError;
@@ -39,6 +39,7 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/stacks/{name}/context", get(context))
         .route("/skep/stacks/{name}/variables", get(variables))
         .route("/skep/stacks/{name}/amendment", get(amendment))
+        .route("/skep/stacks/{name}/rollback", get(rollback))
         .route("/skep/stacks/{name}/recipient", post(recipient))
 }
 
@@ -154,6 +155,23 @@ async fn variables(app: App, Path(name): Path<String>) -> Result<Json<Values>, A
 /// `GET /skep/stacks/{name}/amendment`: the apply that gives a stack's services its stored variables (`skep env set`).
 async fn amendment(app: App, Path(name): Path<String>) -> Result<Json<Amendment>, ApiError> {
     Ok(Json(Stacks::new(app.backend)?.amendment(&name).await?))
+}
+
+#[derive(Deserialize)]
+struct RollbackQuery {
+    revision: Option<u64>,
+    #[serde(default)]
+    keep_secrets: Flag,
+}
+
+/// `GET /skep/stacks/{name}/rollback`: the apply that returns a stack to a revision (`skep stack rollback`).
+async fn rollback(
+    app: App,
+    Path(name): Path<String>,
+    Query(query): Query<RollbackQuery>,
+) -> Result<Json<Request>, ApiError> {
+    let rollback = Rollback { revision: query.revision, keep_secrets: query.keep_secrets.0 };
+    Ok(Json(Stacks::new(app.backend)?.rollback(&name, rollback).await?))
 }
 
 /// `POST /skep/stacks/{name}/recipient`: the public key for which the secrets of a stack are encrypted.

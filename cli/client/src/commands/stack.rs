@@ -15,7 +15,7 @@ use skep_docker_json::types::swarm::File;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_io::task::boxed;
 use skep_manifest::stack::STACK_LABEL;
-use skep_stack::{CANCELLED, Request, Revision};
+use skep_stack::{CANCELLED, Revision, Rollback};
 use tokio::time::Instant;
 
 use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
@@ -233,12 +233,12 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
 pub async fn roll_back(flags: RollbackFlags, client: &Client) -> anyhow::Result<()> {
     let RollbackFlags { stack, revision, dry_run, keep_secrets, how } = flags;
     let (stack, revision) = stack.with_revision(revision, client).await?;
+    let rollback = Rollback { revision, keep_secrets };
     if dry_run {
-        return super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how)
-            .await;
+        return super::apply::show_rollback(client, cluster::rollback(client, &stack, rollback).await?, &how).await;
     }
     how.until_idle(client, &stack).await?;
-    super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await
+    super::apply::apply(client, cluster::rollback(client, &stack, rollback).await?, None, &how).await
 }
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
@@ -294,31 +294,6 @@ async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revisi
         anyhow::bail!("no revision of stack {stack}: only a complete `skep apply` stores one");
     }
     Ok(revisions)
-}
-
-/// The request that returns a stack to a revision.
-async fn rollback(client: &Client, stack: &str, number: Option<u64>, keep_secrets: bool) -> anyhow::Result<Request> {
-    let revisions = revisions_of(client, stack).await?;
-    let found = match number {
-        Some(number) => revisions.iter().find(|r| r.number == number),
-        None => Revision::previous(&revisions),
-    };
-    let found = found.with_context(|| {
-        let known: Vec<String> = revisions.iter().map(|r| r.number.to_string()).collect();
-        match number {
-            Some(number) => format!("stack {stack} has no revision {number}; it has: {}", known.join(", ")),
-            None => format!("stack {stack} has no earlier revision to return to"),
-        }
-    })?;
-    let last = revisions.last().unwrap_or(found);
-    if !keep_secrets {
-        return Ok(Request::of_rollback(found, last));
-    }
-    let mut services = labelled::<serde_json::Value>(client, "/services?", stack).await?;
-    let specs =
-        services.iter_mut().map(|service| skep_docker_json::requests::read_service_spec(service["Spec"].take()));
-    let specs: Vec<_> = specs.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?;
-    Ok(Request::of_rollback(&found.with_secrets_of(&specs), last))
 }
 
 /// The services of a stack; an error when it has none.

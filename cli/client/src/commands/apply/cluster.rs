@@ -11,11 +11,11 @@ use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::container::RegistryAuth;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::settings::Values;
-use skep_stack::{Amendment, Answer, Exported, Progress, Request, Revision, StackContext};
+use skep_stack::{Amendment, Answer, Exported, Progress, Request, Revision, Rollback, StackContext};
 use tokio::time::Instant;
 
 use super::wait::{POLL, UNREACHABLE_TIMEOUT};
-use crate::client::{ApiError, Client, credentials, encode};
+use crate::client::{ApiError, Client, credentials, encode, is_not_found};
 
 /// How long an apply may stay at one step: longer than the leader repeats a removal.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -89,6 +89,18 @@ pub async fn open_preview(client: &Client, stack: &str) -> anyhow::Result<Vec<St
 
 pub async fn amendment(client: &Client, stack: &str) -> anyhow::Result<Amendment> {
     get(client, &path(stack, "amendment")).await
+}
+
+pub async fn rollback(client: &Client, stack: &str, rollback: Rollback) -> anyhow::Result<Request> {
+    let revision = rollback.revision.map(|number| format!("&revision={number}")).unwrap_or_default();
+    let route = path(stack, &format!("rollback?keep_secrets={}{revision}", rollback.keep_secrets));
+    match get(client, &route).await {
+        Err(error) if is_not_found(&error) => bail!(
+            "this manager runs an earlier release, which cannot roll back for this client; nothing was changed: use an \
+             upgraded manager, or the `skep` of the manager's release"
+        ),
+        answer => answer,
+    }
 }
 
 pub async fn release(client: &Client, stack: &str, number: u64) -> anyhow::Result<ReleaseStatus> {
