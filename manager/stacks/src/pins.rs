@@ -12,6 +12,7 @@ use skep_proto::model::image_transfer::LocalImages;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::reference::{full_image, without_digest};
 
+use crate::revisions::Unpacked;
 use crate::{Request, ResolveImage, Revision, credentials, pulls};
 
 /// Requests to registries at a time.
@@ -25,7 +26,7 @@ pub struct OpenImages {
 }
 
 impl OpenImages {
-    pub fn of(request: &Request, state: &dyn ClusterState) -> Self {
+    pub fn of(request: &Request, unpacked: &Unpacked, state: &dyn ClusterState) -> Self {
         let is_unpinned = |name: &str| {
             let found = state.service_named(name);
             found
@@ -37,7 +38,7 @@ impl OpenImages {
             (name.clone(), open.map(|container| with_auth(&container.image)).collect())
         });
         // A record that cannot be read is a finding.
-        let earlier = earlier_pins(request, state, &state.local_images().unwrap_or_default());
+        let earlier = earlier_pins(request, unpacked, state, &state.local_images().unwrap_or_default());
         Self { by_service: open.collect(), earlier }
     }
 
@@ -116,6 +117,7 @@ impl OpenImages {
 /// other nodes have no tag, so only the revision knows what it stood for once the first node is lost.
 fn earlier_pins(
     request: &Request,
+    unpacked: &Unpacked,
     state: &dyn ClusterState,
     local: &LocalImages,
 ) -> BTreeMap<(String, String), String> {
@@ -127,7 +129,7 @@ fn earlier_pins(
         return pins;
     }
     // The plan refuses a history that cannot be read.
-    let revisions = crate::revisions::history(state, &wanted.name).unwrap_or_default().revisions;
+    let revisions = unpacked.history(state, &wanted.name).unwrap_or_default().revisions;
     let good: Vec<_> = revisions.iter().filter(|revision| !revision.failed).map(Revision::pinned).collect();
     for name in absent {
         let Some(spec) = good.iter().rev().find_map(|stack| stack.services.get(name)) else { continue };
@@ -166,10 +168,10 @@ mod tests {
         cluster.apply(&format!("services: {{web: {{image: '{pinned}'}}}}"));
         let request = cluster.request("services: {web: {image: 'x:1'}, new: {image: 'x:1'}}");
         let local = |image: &str| LocalImages { images: [(image.to_owned(), ImageCopies::default())].into() };
-        assert!(earlier_pins(&request, &*cluster.state(), &local(&pinned)).is_empty());
+        assert!(earlier_pins(&request, &Unpacked::default(), &*cluster.state(), &local(&pinned)).is_empty());
         cluster.remove_services();
-        assert!(earlier_pins(&request, &*cluster.state(), &local("x:1@sha256:b")).is_empty());
-        let found = earlier_pins(&request, &*cluster.state(), &local(&pinned));
+        assert!(earlier_pins(&request, &Unpacked::default(), &*cluster.state(), &local("x:1@sha256:b")).is_empty());
+        let found = earlier_pins(&request, &Unpacked::default(), &*cluster.state(), &local(&pinned));
         assert_eq!(found, BTreeMap::from([(("demo_web".to_owned(), full_image("x:1")), pinned)]));
     }
 

@@ -1,6 +1,6 @@
 //! Reads a stack's history from its releases.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::apply::History;
 use skep_backend::release::Field;
@@ -19,9 +19,39 @@ use crate::unsettled::{self, blend};
 /// The empty path in a spec.
 const ALL_FIELDS: Vec<String> = Vec::new();
 
+/// The revisions of a stack by their packed bytes, so that one request unpacks each of them once.
+///
+/// It holds no verdicts and nothing of the services, which change while a request runs. So a history that is read with
+/// it equals one that is read without it, on any state.
+#[derive(Default)]
+pub struct Unpacked(BTreeMap<Vec<u8>, Revision>);
+
+impl Unpacked {
+    /// Leaves out what cannot be read. [`Self::history`] reports that.
+    pub fn of(state: &dyn ClusterState, stack: &str) -> Self {
+        let mut revisions = BTreeMap::new();
+        for bytes in StoredRelease::each(state, stack).flatten().filter_map(|one| one.unpack(Field::Specs)) {
+            if let Ok(revision) = unpack(&bytes) {
+                revisions.insert(bytes, revision);
+            }
+        }
+        Self(revisions)
+    }
+
+    /// # Errors
+    /// Those of [`history`].
+    pub fn history(&self, state: &dyn ClusterState, stack: &str) -> Result<History, StackError> {
+        read_history(state, stack, self)
+    }
+}
+
 /// # Errors
 /// For a damaged release. A plan without it would take its changes for manual ones.
 pub fn history(state: &dyn ClusterState, stack: &str) -> Result<History, StackError> {
+    read_history(state, stack, &Unpacked::default())
+}
+
+fn read_history(state: &dyn ClusterState, stack: &str, unpacked: &Unpacked) -> Result<History, StackError> {
     let stored: Vec<StoredRelease> = StoredRelease::each(state, stack).collect::<Result<_, _>>()?;
     let mut history = History::default();
     for one in &stored {
@@ -29,7 +59,10 @@ pub fn history(state: &dyn ClusterState, stack: &str) -> Result<History, StackEr
         history.numbers.insert(one.release.number);
         // A part is missing after an interrupted apply.
         let Some(bytes) = one.unpack(Field::Specs) else { continue };
-        let revision = unpack(&bytes).map_err(|why| unreadable(one, &why))?;
+        let revision = match unpacked.0.get(&bytes) {
+            Some(known) => known.clone(),
+            None => unpack(&bytes).map_err(|why| unreadable(one, &why))?,
+        };
         let failed = specs.config.labels.get(FAILED_LABEL).is_some_and(|value| value == "true");
         history.revisions.push(Revision { failed, ..revision });
     }
@@ -137,6 +170,7 @@ mod tests {
     use skep_proto::model::stack::wanted::{FileWanted, origin_key};
 
     use super::*;
+    use crate::testing::{Cluster, STACK};
 
     fn revision(number: u64, label: &str) -> Revision {
         let task = json!({"ContainerSpec": {"Image": "x"}});
@@ -183,6 +217,19 @@ mod tests {
         assert!(!are_same(&from("service", "a.yml"), &from("service", "b.yml")), "the service has another origin");
         let other = json!({"Name": "demo_web", "TaskTemplate": {"ContainerSpec": {"Image": "y"}}});
         assert!(!are_same(&wanted(Vec::new(), spec), &wanted(Vec::new(), other)));
+    }
+
+    #[test]
+    fn revisions_that_were_unpacked_earlier_give_the_present_history() {
+        let mut cluster = Cluster::new();
+        cluster.apply("services: {web: {image: 'x:1'}}");
+        cluster.store(&cluster.request("services: {web: {image: 'x:2'}}"));
+        let unpacked = Unpacked::of(&*cluster.state(), STACK);
+        assert_eq!(unpacked.0.len(), 2);
+        cluster.settle();
+        cluster.apply("services: {web: {image: 'x:3'}}");
+        let history = unpacked.history(&*cluster.state(), STACK).unwrap();
+        assert_eq!(format!("{history:?}"), format!("{:?}", cluster.history()));
     }
 
     #[test]

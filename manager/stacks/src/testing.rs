@@ -101,7 +101,7 @@ impl Cluster {
     pub fn decide(&mut self, request: &Request) -> Decision {
         let state = self.state();
         let takeover = std::mem::take(&mut self.takeover);
-        plan(request, Remarks { takeover, ..Remarks::default() }, &*state).unwrap()
+        plan(request, Remarks { takeover, ..Remarks::default() }, &Default::default(), &*state).unwrap()
     }
 
     /// An apply that is decided, and not written yet.

@@ -202,7 +202,10 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
     let mut cluster = Cluster::new();
     let early = cluster.request(&file(&["a"], "x:1", "one"));
     cluster.apply(&file(&["b"], "x:1", "one"));
-    assert!(matches!(plan(&early, Default::default(), &*cluster.state()), Err(StackError::Conflict(_))));
+    assert!(matches!(
+        plan(&early, Default::default(), &Default::default(), &*cluster.state()),
+        Err(StackError::Conflict(_))
+    ));
 }
 
 #[test]

@@ -136,7 +136,8 @@ mod tests {
         let cluster = Cluster::new();
         let outcome = |unattended| {
             let request = Request { unattended, ..cluster.request("services: {a: {image: x}}") };
-            let Decision { mut answer, .. } = plan(&request, Default::default(), &*cluster.state()).unwrap();
+            let Decision { mut answer, .. } =
+                plan(&request, Default::default(), &Default::default(), &*cluster.state()).unwrap();
             Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
             (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };

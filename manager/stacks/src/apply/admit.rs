@@ -1,6 +1,7 @@
 //! The first stage of an apply: what needs neither a node nor a plan. Pure.
 
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_manifest::reader::is_stack_name;
@@ -9,6 +10,7 @@ use skep_proto::model::stack::wanted::Wanted;
 
 use crate::pins::OpenImages;
 use crate::pulls::{self, Due};
+use crate::revisions::Unpacked;
 use crate::{Answer, Request, StackError, StackLimit, Stacks, previews, sealed};
 
 /// Services in one apply: their names must fit into its release.
@@ -17,6 +19,7 @@ const MAX_SERVICES: usize = 10_000;
 pub(super) struct Admitted {
     /// Well formed, with the shape of a preview if it is for one, and with its secrets opened.
     pub request: Request,
+    pub revisions: Arc<Unpacked>,
     /// The images that may be pinned to a digest.
     pub open_images: OpenImages,
     /// The images whose tags a registry is asked about.
@@ -50,9 +53,10 @@ fn admit(
     if !refusals.is_empty() {
         return Ok(Break(Answer { refusals, ..Answer::default() }));
     }
-    let open_images = OpenImages::of(&request, state);
+    let revisions = Arc::new(Unpacked::of(state, &request.wanted.name));
+    let open_images = OpenImages::of(&request, &revisions, state);
     let due_pulls = pulls::due(&request, state);
-    Ok(Continue(Admitted { request, open_images, due_pulls, omissions }))
+    Ok(Continue(Admitted { request, revisions, open_images, due_pulls, omissions }))
 }
 
 /// Checks what the readers of files guarantee, since any program may send a request.

@@ -8,7 +8,8 @@ use skep_docker_json::plan::Shown;
 use skep_docker_json::time::rfc3339;
 
 use super::gather::Gathered;
-use crate::{Answer, Request, StackError, StackLimit, Stacks, protection, release, revisions};
+use crate::revisions::Unpacked;
+use crate::{Answer, Request, StackError, StackLimit, Stacks, protection, release};
 
 pub struct Decision {
     pub answer: Answer,
@@ -30,7 +31,7 @@ fn decide(gathered: &Gathered, limit: Option<&StackLimit>, state: &dyn ClusterSt
     if !request.dry_run && release::is_changing(state, stack) {
         return Err(StackError::Conflict(stack.clone()));
     }
-    let Decision { mut answer, apply } = plan(request, gathered.remarks.clone(), state)?;
+    let Decision { mut answer, apply } = plan(request, gathered.remarks.clone(), &gathered.revisions, state)?;
     if let (Some(limit), Some(apply)) = (limit, &apply) {
         limit.check_changes(stack, &apply.changes, state)?;
     }
@@ -43,9 +44,14 @@ fn decide(gathered: &Gathered, limit: Option<&StackLimit>, state: &dyn ClusterSt
 }
 
 /// The core's decision, as an answer.
-pub fn plan(request: &Request, mut remarks: Remarks, state: &dyn ClusterState) -> Result<Decision, StackError> {
+pub fn plan(
+    request: &Request,
+    mut remarks: Remarks,
+    revisions: &Unpacked,
+    state: &dyn ClusterState,
+) -> Result<Decision, StackError> {
     let stack = &request.wanted.name;
-    let history = revisions::history(state, stack)?;
+    let history = revisions.history(state, stack)?;
     let is_outdated = history.last_number() != request.last_revision;
     remarks.notes.extend(protection::note(&request.wanted, state)?);
     remarks.notes.extend(protection::failed_restore(stack, state));

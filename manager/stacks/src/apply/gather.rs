@@ -4,6 +4,7 @@
 //! that the release will need. That must come first, because the leader continues a stored release without this node.
 
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
 
 use skep_backend::ControlError;
 use skep_backend::apply::Remarks;
@@ -17,6 +18,7 @@ use super::admit::Admitted;
 use crate::files::{self, Attached};
 use crate::protection::images;
 use crate::release::ports;
+use crate::revisions::Unpacked;
 use crate::stacks::internal;
 use crate::storage::Resolver;
 use crate::unattended::Shortfall;
@@ -26,6 +28,7 @@ pub(super) struct Gathered {
     /// The admitted request, with the digests, storage, sent files and networks that its names stand for. It is a dry
     /// run if it lacks images or files.
     pub request: Request,
+    pub revisions: Arc<Unpacked>,
     /// For the core.
     pub remarks: Remarks,
     pub files: Attached,
@@ -48,17 +51,18 @@ struct Pinned {
 impl Stacks {
     /// Breaks with a question if the client must first describe its mounted files.
     pub(super) async fn gather(&self, admitted: &Admitted) -> Result<ControlFlow<Answer, Gathered>, StackError> {
+        let revisions = Arc::clone(&admitted.revisions);
         let Pinned { request, unpulled, mut warnings } = self.pin_tags(admitted).await?;
 
         let resolver = self.resolver().await?;
-        let (mut request, mut remarks) = resolver.run(request).await?;
+        let (mut request, mut remarks) = resolver.run(request, &revisions).await?;
         remarks.author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
 
         let missing_images = self.check_images(&request).await;
         request.dry_run |= !missing_images.is_empty();
 
         let files = match &self.backend {
-            Some(backend) => files::attach(backend, &mut request).await?,
+            Some(backend) => files::attach(backend, &mut request, &revisions).await?,
             None => Attached::default(),
         };
         if let Some(question) = files.question() {
@@ -78,7 +82,7 @@ impl Stacks {
         let mut shortfall = Shortfall::new(&request, admitted.omissions.clone());
         shortfall.images = unpulled;
         shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
-        Ok(Continue(Gathered { request, remarks, files, missing_images, shortfall, bridges, warnings }))
+        Ok(Continue(Gathered { request, revisions, remarks, files, missing_images, shortfall, bridges, warnings }))
     }
 
     async fn pin_tags(&self, admitted: &Admitted) -> Result<Pinned, StackError> {

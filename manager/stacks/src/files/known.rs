@@ -7,6 +7,7 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::sent_files::{SentFiles, SentPart};
 
 use crate::StackError;
+use crate::revisions::Unpacked;
 
 #[derive(Debug, Default)]
 pub struct Known {
@@ -19,7 +20,7 @@ pub struct Known {
 }
 
 impl Known {
-    pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, StackError> {
+    pub fn of(state: &dyn ClusterState, stack: &str, revisions: &Unpacked) -> Result<Self, StackError> {
         let mut known = Self::default();
         for service in state.services().iter().filter(|service| service.spec.annotations.is_of(stack)) {
             for mount in service.spec.task.containers.iter().flat_map(|container| &container.mounts) {
@@ -27,7 +28,7 @@ impl Known {
                 known.present.extend(mount.sent_files().map(|files| (key, files.clone())));
             }
         }
-        let history = crate::revisions::history(state, stack)?;
+        let history = revisions.history(state, stack)?;
         let specs = history.revisions.iter().rev().flat_map(|revision| revision.wanted.services.values());
         known.earlier = specs.flat_map(in_spec).flat_map(|(_, files)| files.parts).collect();
         let commits = history.revisions.iter().filter(|revision| revision.source.starts_with("commit "));

@@ -20,6 +20,7 @@ mod tests;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::image_transfer::Archive;
@@ -33,6 +34,7 @@ use self::known::{Known, in_spec};
 use self::layout::{SentMount, Tree};
 pub use self::messages::{Need, Offer, Offers, Uploaded};
 use self::nodes::{ClusterNodes, Nodes};
+use crate::revisions::Unpacked;
 use crate::{Answer, Request, StackError};
 
 /// Paths that nodes are asked about at a time.
@@ -81,7 +83,11 @@ struct Mark<'a> {
 }
 
 /// Sets the files of each mount in `request`. Turns it into a dry run while it cannot be executed.
-pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<Attached, StackError> {
+pub(crate) async fn attach(
+    backend: &Backend,
+    request: &mut Request,
+    revisions: &Arc<Unpacked>,
+) -> Result<Attached, StackError> {
     let mounts = layout::mounts(&request.wanted);
     // Without a checkout, mounts are carried over with their files.
     if mounts.is_empty() || (request.wanted.checkout.is_none() && !request.wanted.is_rollback) {
@@ -90,7 +96,8 @@ pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<A
     let state = backend.control()?.current_state().await?;
     let view = state.clone();
     let stack = request.wanted.name.clone();
-    let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack)).await;
+    let revisions = Arc::clone(revisions);
+    let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack, &revisions)).await;
     let known = known.map_err(crate::stacks::internal)??;
     attach_with(&ClusterNodes { backend, state }, request, &mounts, &known, (backend.clock)().0).await
 }

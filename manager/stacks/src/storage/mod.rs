@@ -21,6 +21,7 @@ use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{NodeId, NodeState};
 use skep_proto::path::overlap;
 
+use crate::revisions::Unpacked;
 use crate::stacks::internal;
 use crate::{Request, StackError, StackLimit};
 
@@ -40,11 +41,11 @@ pub struct Resolver<'a> {
 
 impl Resolver<'_> {
     /// Rewrites the wanted services.
-    pub async fn run(&self, mut request: Request) -> Result<(Request, Remarks), StackError> {
+    pub async fn run(&self, mut request: Request, revisions: &Arc<Unpacked>) -> Result<(Request, Remarks), StackError> {
         self.find_checkout(&mut request).await;
         let request = Arc::new(request);
         let mut facts = Facts::default();
-        let history = self.history(&request).await?;
+        let history = self.history(&request, revisions).await?;
         let mut result = self.resolve(&request, &history, &facts).await?;
         self.restrict(&request, &mut result)?;
         let mut asked = SurveyQuery::default();
@@ -140,13 +141,14 @@ impl Resolver<'_> {
     }
 
     /// Without a checkout no storage is decided, and the history is not needed.
-    async fn history(&self, request: &Request) -> Result<Arc<History>, StackError> {
+    async fn history(&self, request: &Request, revisions: &Arc<Unpacked>) -> Result<Arc<History>, StackError> {
         if request.wanted.checkout.is_none() {
             return Ok(Arc::default());
         }
         let state = Arc::clone(&self.state);
         let stack = request.wanted.name.clone();
-        Ok(Arc::new(self.workers.run(move || crate::revisions::history(&*state, &stack)).await.map_err(internal)??))
+        let revisions = Arc::clone(revisions);
+        Ok(Arc::new(self.workers.run(move || revisions.history(&*state, &stack)).await.map_err(internal)??))
     }
 
     async fn resolve(

@@ -53,7 +53,7 @@ impl Store {
     }
 
     fn decide(&self, request: &Request) -> Decision {
-        plan(request, Default::default(), &*self.0.state()).unwrap()
+        plan(request, Default::default(), &Default::default(), &*self.0.state()).unwrap()
     }
 
     /// The store must take every plan that a dry run accepts.
