@@ -1,17 +1,25 @@
 //! What the Docker API demands of each spec that an apply writes. Pure.
+//!
+//! The reader of a file or of a request has checked each value by itself. A merge with manual changes can still combine
+//! values that exclude each other, so the rules between fields are checked here.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use skep_backend::apply::SpecRules;
 use skep_docker_json::RequestError;
-use skep_docker_json::as_json::AsJson;
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::validate;
+use skep_proto::model::container::Mount;
+use skep_proto::model::network::IpamConfig;
+use skep_proto::model::service::UpdateConfig;
 use skep_proto::model::stack::plan::Refusal;
-use skep_proto::model::{NetworkSpec, ServiceSpec};
+use skep_proto::model::{NetworkSpec, ServiceSpec, TaskSpec, addressing};
 use skep_wire::convert::{WireForm, encode};
 
 use crate::Request;
+
+const OVERLAY: &str = "overlay";
 
 impl SpecRules for Request {
     fn service(&self, spec: &ServiceSpec) -> Result<ServiceSpec, Refusal> {
@@ -19,7 +27,7 @@ impl SpecRules for Request {
     }
 
     fn network(&self, spec: &NetworkSpec) -> Result<NetworkSpec, Refusal> {
-        NetworkSpec::from_json(spec.to_json()).map_err(|why| invalid("network", &spec.annotations.name, &why))
+        network(spec).map_err(|why| invalid("network", &spec.annotations.name, &why))
     }
 }
 
@@ -27,9 +35,11 @@ fn invalid(kind: &str, name: &str, why: &dyn Display) -> Refusal {
     Refusal { about: name.to_owned(), message: format!("the {kind} {name}: {why}") }
 }
 
-/// Reads a spec as `POST /services/create` does. Each container gets the credentials for its own image only.
+/// Checks a spec as `POST /services/create` does. Each container gets the credentials for its own image only.
 fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, RequestError> {
-    let mut spec = ServiceSpec::from_json(spec.to_json())?;
+    let mut spec = as_from_client(spec);
+    spec.mounts().try_for_each(check_read_only)?;
+    check_containers(&spec.task)?;
     validate::service(&spec)?;
     let headers = request.credentials.get(&spec.annotations.name).into_iter().chain([&request.user_credentials]);
     let all: Vec<Credentials> = headers.filter_map(|header| Credentials::from_header(header)).collect();
@@ -41,5 +51,96 @@ fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, Request
             Err(RequestError::bad_request(format_args!("its spec has {bytes} bytes: put large data into a config")))
         }
         _ => Ok(spec),
+    }
+}
+
+/// Drops what only the cluster sets, which a merge carries over from the present spec, and fills in the API's defaults.
+fn as_from_client(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = ServiceSpec { order: None, ..spec.clone() };
+    for update in spec.update.iter_mut().chain(&mut spec.rollback) {
+        update.awaited_ports.clear();
+        update.awaited_pages.clear();
+        if update.monitor.is_zero() {
+            update.monitor = UpdateConfig::default().monitor;
+        }
+    }
+    match &mut spec.task.containers[..] {
+        [only] if only.pod.is_none() => only.name.clear(),
+        [first, _, ..] => {
+            first.pod.get_or_insert_default();
+        }
+        _ => {}
+    }
+    spec
+}
+
+fn check_read_only(mount: &Mount) -> Result<(), RequestError> {
+    let Some(bind) = &mount.bind else { return Ok(()) };
+    let has_both = bind.read_only_non_recursive && bind.read_only_force_recursive;
+    let has_one = bind.read_only_non_recursive || bind.read_only_force_recursive;
+    if has_both || (has_one && (!mount.read_only || bind.non_recursive)) {
+        let text = "invalid mount config for type \"bind\": ReadOnlyNonRecursive and ReadOnlyForceRecursive are for \
+                    read-only mounts with those below them, one of the two at a time";
+        return Err(RequestError::bad_request(text));
+    }
+    Ok(())
+}
+
+fn check_containers(task: &TaskSpec) -> Result<(), RequestError> {
+    let Some(first) = task.containers.first() else { return validate::image_reference("") };
+    let has_memory_limit = task.resources.limits.as_ref().is_some_and(|limits| limits.memory > 0);
+    if first.swap.is_some_and(|bytes| bytes >= 0) && !has_memory_limit {
+        let text = "memory swap provided, but no memory-limit was set: add --limit-memory";
+        return Err(RequestError::invalid_argument(text));
+    }
+    Ok(())
+}
+
+/// Checks a spec as `POST /networks/create` does. One that replaces a bridge has passed no reader.
+fn network(spec: &NetworkSpec) -> Result<NetworkSpec, RequestError> {
+    // A revision stores neither of the two.
+    let mut spec = NetworkSpec { ingress: false, ipam_options: BTreeMap::new(), ..spec.clone() };
+    if !["", OVERLAY].contains(&spec.driver.name.as_str()) {
+        return Err(RequestError::bad_request("a network of a stack is an overlay"));
+    }
+    OVERLAY.clone_into(&mut spec.driver.name);
+    spec.ipam.retain(|config| *config != IpamConfig::default());
+    for config in &mut spec.ipam {
+        config.subnet = config.subnet.map(|subnet| subnet.trunc());
+    }
+    if let Some(text) = addressing::contradiction(spec.ipv6, &spec.ipam) {
+        return Err(RequestError::bad_request(text));
+    }
+    validate::dns_name("network", &spec.annotations.name)?;
+    Ok(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_docker_json::as_json::AsJson;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    #[test]
+    fn a_spec_is_stored_as_the_docker_api_would_store_it() {
+        let request = Cluster::new().request(
+            "services: {web: {image: x, ports: ['80:80'], networks: [back], \
+             deploy: {update_config: {monitor: 0s}}}}\n\
+             networks: {back: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}",
+        );
+        let mut spec = request.wanted.services["demo_web"].clone();
+        spec.update.as_mut().unwrap().awaited_ports = vec![80];
+        assert_eq!(service(&spec, &request), ServiceSpec::from_json(spec.to_json()));
+        let back = &request.wanted.networks["demo_back"];
+        assert_eq!(network(back), NetworkSpec::from_json(back.to_json()));
+    }
+
+    #[test]
+    fn swap_without_a_memory_limit_is_refused_as_by_the_docker_api() {
+        let request = Cluster::new().request("services: {web: {image: x}}");
+        let mut spec = request.wanted.services["demo_web"].clone();
+        spec.task.containers[0].swap = Some(1 << 30);
+        assert_eq!(service(&spec, &request).unwrap_err(), ServiceSpec::from_json(spec.to_json()).unwrap_err());
     }
 }
