@@ -89,10 +89,13 @@ impl Chooser<'_> {
             Some(part) if !status.is_withheld => {
                 Outcome { choice: Choice::These(part.clone()), ..Outcome::unchanged() }
             }
-            Some(_) | None => match Proposal::of(offer, self.base(path).await.unwrap_or_default()) {
-                Ok(proposal) => self.change((path, tree), (offer, &proposal), same, &status).await?,
-                Err(need) => return Ok(Outcome::needs(need)),
-            },
+            Some(_) | None => {
+                let (base, old) = self.base(path).await.unwrap_or_default();
+                match Proposal::of(offer, base, old) {
+                    Ok(proposal) => self.change(path, tree, offer, &proposal, same, &status).await?,
+                    Err(need) => return Ok(Outcome::needs(need)),
+                }
+            }
         };
         Ok(Outcome { set_data: status.is_data.then_some(false), ..outcome })
     }
@@ -134,7 +137,8 @@ impl Chooser<'_> {
         &self,
         path: &str,
         tree: &Tree,
-        (offer, proposal): (&Offer, &Proposal),
+        offer: &Offer,
+        proposal: &Proposal,
         same: Option<&SentPart>,
         status: &VolumeAnswer,
     ) -> Result<Outcome, StackError> {

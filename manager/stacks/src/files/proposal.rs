@@ -23,7 +23,7 @@ pub struct Proposal {
 impl Proposal {
     /// # Errors
     /// What the client has yet to send.
-    pub fn of(offer: &Offer, (base, old): (String, Listing)) -> Result<Self, Need> {
+    pub fn of(offer: &Offer, base: String, old: Listing) -> Result<Self, Need> {
         match (&offer.listing, &offer.patch) {
             (Some(new), _) => Ok(Self { base, old, new: new.clone(), changes: None }),
             (None, Some((image, patch))) if *image == base => {

@@ -50,8 +50,9 @@ pub async fn look(
     .await?;
     let heads: Heads = heads.unwrap_or_default();
     for (stack, preview) in previews.stacks.iter().filter(|(_, preview)| !preview.is_ending) {
-        if let Some(head) = preview.branch.as_ref().and_then(|branch| heads.get_key_value(branch)) {
-            documents::change(control, (stack, NAME), |stored| Ok(following(stored, follow, stack, head))).await?;
+        if let Some((branch, commit)) = preview.branch.as_ref().and_then(|branch| heads.get_key_value(branch)) {
+            documents::change(control, (stack, NAME), |stored| Ok(following(stored, follow, stack, branch, commit)))
+                .await?;
         }
     }
     Ok(())
@@ -69,20 +70,21 @@ fn followed_branches(state: &dyn ClusterState, project: &str, source: &Source) -
 }
 
 /// A preview has the project's access to the repository, but none of its rights.
-pub(super) fn following(
-    stored: Option<Follow>,
-    project: &Follow,
-    stack: &str,
-    (branch, commit): (&String, &String),
-) -> Follow {
+pub(super) fn following(stored: Option<Follow>, project: &Follow, stack: &str, branch: &str, commit: &str) -> Follow {
     let own = stored.unwrap_or_else(|| {
         let hook_secret = Confidential(hex::encode(rand::random::<[u8; 32]>()));
         Follow { hook_secret, ..Follow::default() }
     });
     let environment = environment_of(stack).unwrap_or_default().to_owned();
-    let is_known = own.current.as_ref().or(own.last.as_ref()).is_some_and(|newest| newest.commit.id == *commit);
+    let is_known = own.current.as_ref().or(own.last.as_ref()).is_some_and(|newest| newest.commit.id == commit);
     Follow {
-        source: Source { branch: branch.clone(), interval: 0, is_admin: false, environment, ..project.source.clone() },
+        source: Source {
+            branch: branch.to_owned(),
+            interval: 0,
+            is_admin: false,
+            environment,
+            ..project.source.clone()
+        },
         deploy_key: project.deploy_key.clone(),
         known_hosts: project.known_hosts.clone(),
         requests: own.requests + u64::from(!is_known),

@@ -90,7 +90,7 @@ fn a_preview_follows_its_branch_without_the_rights_of_its_project() {
     let parent = Follow { source, hook_secret: Confidential("of production".into()), ..Follow::default() };
     let branch = "login".to_owned();
     let commit = "1".to_owned();
-    let mut own = branches::following(None, &parent, "shop-pr-login", (&branch, &commit));
+    let mut own = branches::following(None, &parent, "shop-pr-login", &branch, &commit);
     assert_eq!(
         own.source,
         Source {
@@ -102,7 +102,7 @@ fn a_preview_follows_its_branch_without_the_rights_of_its_project() {
     );
     assert!(own.requests == 1 && own.hook_secret != parent.hook_secret);
     own.last = Some(Deployment { commit: Commit { id: commit.clone(), ..Commit::default() }, ..Deployment::default() });
-    assert_eq!(branches::following(Some(own.clone()), &parent, "shop-pr-login", (&branch, &commit)), own);
+    assert_eq!(branches::following(Some(own.clone()), &parent, "shop-pr-login", &branch, &commit), own);
 }
 
 const FILE: &str = "

@@ -163,10 +163,8 @@ impl Project<'_> {
         };
         let filled = self.having(one, |found| !found.is_empty);
         let having = self.having(one, |_| true);
-        let own = match self.checkout.node {
-            Some(node) if self.folders.iter().any(|folder| overlap(folder, root)) => Some(node),
-            _ => None,
-        };
+        let is_in_checkout = self.folders.iter().any(|folder| overlap(folder, root));
+        let own = if is_in_checkout { self.checkout.node } else { None };
         let nodes = suitable(recorded.or(own).into_iter().collect()).or_else(|| suitable(filled.clone()));
         let is_known_empty = |node: &NodeId| self.facts.surveys.contains_key(node) && !filled.contains(node);
         let left = if nodes.is_none() { recorded.filter(|node| !is_known_empty(node)) } else { None };
