@@ -1,14 +1,13 @@
 //! Applies of stacks: a manager decides what changes and writes it, and the leader judges the release.
 //!
 //! ```text
-//! skep apply, dashboard -> stacks.rs -> decide.rs:       asks the core for the plan and the changes
-//!                                       transactions.rs: writes the release with its specs, and the changes
-//!                                       planner.rs:      on the leader, asks the core for the verdict and the undo
+//! skep apply, dashboard -> stacks.rs -> apply/:     admits, gathers, decides, completes and writes
+//!                                       planner.rs: on the leader, asks the core for the verdict and the undo
 //! ```
 
 mod amendment;
+mod apply;
 mod credentials;
-mod decide;
 mod export;
 pub mod files;
 pub mod follow;
@@ -26,6 +25,7 @@ pub mod protection;
 mod pulls;
 pub mod release;
 pub mod revisions;
+mod rollback;
 pub mod sealed;
 pub mod settings;
 mod stacks;
@@ -48,6 +48,7 @@ pub use life_cycles::with_swarm_life_cycle;
 pub use limit::StackLimit;
 pub use messages::{Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
 pub use planner::Releases;
+pub use rollback::Rollback;
 pub use skep_backend::apply::Accepted;
 pub use skep_manifest::export::Exported;
 pub use skep_manifest::kube::known::StackContext;

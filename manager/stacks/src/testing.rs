@@ -14,10 +14,10 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Service, TaskState};
 
-use crate::decide::{Decision, decide};
+use crate::apply::decide::{Decision, plan};
 use crate::release::StoredRelease;
 use crate::transactions::Transactions;
-use crate::{Answer, Releases, Request, Revision, StackError};
+use crate::{Answer, Releases, Request, Rollback, StackError};
 
 pub const STACK: &str = "demo";
 
@@ -101,7 +101,7 @@ impl Cluster {
     pub fn decide(&mut self, request: &Request) -> Decision {
         let state = self.state();
         let takeover = std::mem::take(&mut self.takeover);
-        decide(request, Remarks { takeover, ..Remarks::default() }, &*state).unwrap()
+        plan(request, Remarks { takeover, ..Remarks::default() }, &Default::default(), &*state).unwrap()
     }
 
     /// An apply that is decided, and not written yet.
@@ -151,9 +151,8 @@ impl Cluster {
 
     /// Does what `skep stack rollback` does.
     pub fn roll_back(&mut self, number: Option<u64>) -> Answer {
-        let all = self.history().revisions;
-        let found = number.map_or(Revision::previous(&all), |number| all.iter().find(|found| found.number == number));
-        let request = Request::of_rollback(found.unwrap(), all.last().unwrap());
+        let rollback = Rollback { revision: number, keep_secrets: false };
+        let request = crate::rollback::request(&*self.state(), self.stack, rollback).unwrap();
         self.run(Request { how: How { force: false, prune: Prune::Owned }, ..request })
     }
 

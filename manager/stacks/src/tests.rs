@@ -10,7 +10,8 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
 use crate::StackError;
-use crate::decide::{check, decide};
+use crate::apply::admit::check;
+use crate::apply::decide::plan;
 use crate::release::{self, StoredRelease};
 use crate::testing::{Cluster, STACK};
 
@@ -201,7 +202,25 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
     let mut cluster = Cluster::new();
     let early = cluster.request(&file(&["a"], "x:1", "one"));
     cluster.apply(&file(&["b"], "x:1", "one"));
-    assert!(matches!(decide(&early, Default::default(), &*cluster.state()), Err(StackError::Conflict(_))));
+    assert!(matches!(
+        plan(&early, Default::default(), &Default::default(), &*cluster.state()),
+        Err(StackError::Conflict(_))
+    ));
+}
+
+#[test]
+fn a_dropped_host_stops_only_a_client_that_can_ask() {
+    let mut cluster = Cluster::new();
+    cluster.apply("services: {web: {image: x, x-route: a.test}}");
+    let mut request = cluster.request("services: {web: {image: x, x-route: b.test}}");
+    let warned = cluster.decide(&request).answer;
+    assert_eq!(warned.dropped_hosts.0, ["a.test"]);
+    assert!(warned.accepted.is_some() && warned.warnings.contains(&warned.dropped_hosts.warning().unwrap()));
+    request.stop_at_dropped_hosts = true;
+    let stopped = cluster.decide(&request);
+    assert!(stopped.apply.is_none() && stopped.answer.accepted.is_none() && stopped.answer.refusals.is_empty());
+    // A manager of 0.6.0 would refuse the field.
+    assert!(json!(request).get("stop_at_dropped_hosts").is_none());
 }
 
 #[test]

@@ -15,8 +15,8 @@ use skep_stack::release::ReleaseStatus;
 use skep_stack::sealed::{self, Recipient};
 use skep_stack::settings::Values;
 use skep_stack::{
-    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, RevisionResult, StackContext,
-    StackLimit, Stacks,
+    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, RevisionResult, Rollback,
+    StackContext, StackLimit, Stacks,
 };
 
 use crate::error::ApiError;
@@ -39,13 +39,21 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/stacks/{name}/context", get(context))
         .route("/skep/stacks/{name}/variables", get(variables))
         .route("/skep/stacks/{name}/amendment", get(amendment))
+        .route("/skep/stacks/{name}/rollback", get(rollback))
         .route("/skep/stacks/{name}/recipient", post(recipient))
+}
+
+#[derive(Deserialize)]
+struct ApplyQuery {
+    #[serde(default)]
+    stop_at_dropped_hosts: Flag,
 }
 
 /// `POST /skep/stacks/apply`: returns the plan of a stack, and writes it (`skep apply`).
 async fn apply(
     app: App,
     limit: Option<Extension<StackLimit>>,
+    Query(query): Query<ApplyQuery>,
     headers: http::HeaderMap,
     body: Body,
 ) -> Result<Json<Answer>, ApiError> {
@@ -55,6 +63,7 @@ async fn apply(
         serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;
     drop(bytes);
     crate::old_client::check(&headers, &request.wanted)?;
+    let request = Request { stop_at_dropped_hosts: query.stop_at_dropped_hosts.0, ..request };
     Ok(Json(stacks.apply(request).await.or_else(Answer::of_error)?))
 }
 
@@ -146,6 +155,23 @@ async fn variables(app: App, Path(name): Path<String>) -> Result<Json<Values>, A
 /// `GET /skep/stacks/{name}/amendment`: the apply that gives a stack's services its stored variables (`skep env set`).
 async fn amendment(app: App, Path(name): Path<String>) -> Result<Json<Amendment>, ApiError> {
     Ok(Json(Stacks::new(app.backend)?.amendment(&name).await?))
+}
+
+#[derive(Deserialize)]
+struct RollbackQuery {
+    revision: Option<u64>,
+    #[serde(default)]
+    keep_secrets: Flag,
+}
+
+/// `GET /skep/stacks/{name}/rollback`: the apply that returns a stack to a revision (`skep stack rollback`).
+async fn rollback(
+    app: App,
+    Path(name): Path<String>,
+    Query(query): Query<RollbackQuery>,
+) -> Result<Json<Request>, ApiError> {
+    let rollback = Rollback { revision: query.revision, keep_secrets: query.keep_secrets.0 };
+    Ok(Json(Stacks::new(app.backend)?.rollback(&name, rollback).await?))
 }
 
 /// `POST /skep/stacks/{name}/recipient`: the public key for which the secrets of a stack are encrypted.

@@ -89,10 +89,13 @@ impl Chooser<'_> {
             Some(part) if !status.is_withheld => {
                 Outcome { choice: Choice::These(part.clone()), ..Outcome::unchanged() }
             }
-            Some(_) | None => match Proposal::of(offer, self.base(path).await.unwrap_or_default()) {
-                Ok(proposal) => self.change((path, tree), (offer, &proposal), same, &status).await?,
-                Err(need) => return Ok(Outcome::needs(need)),
-            },
+            Some(_) | None => {
+                let (base, old) = self.base(path).await.unwrap_or_default();
+                match Proposal::of(offer, base, old) {
+                    Ok(proposal) => self.change(path, tree, offer, &proposal, same, &status).await?,
+                    Err(need) => return Ok(Outcome::needs(need)),
+                }
+            }
         };
         Ok(Outcome { set_data: status.is_data.then_some(false), ..outcome })
     }
@@ -115,7 +118,7 @@ impl Chooser<'_> {
     ///
     /// # Errors
     /// The question for the client's repository.
-    fn were_tracked(&self, (path, tree): (&str, &Tree), offer: &Offer, proposal: &Proposal) -> Result<bool, Need> {
+    fn were_tracked(&self, path: &str, tree: &Tree, offer: &Offer, proposal: &Proposal) -> Result<bool, Need> {
         if tree.places.is_empty() || self.offers.keep_files.contains(path) || !proposal.lacks_tracking() {
             return Ok(false);
         }
@@ -132,8 +135,10 @@ impl Chooser<'_> {
     /// `same` has this listing already.
     async fn change(
         &self,
-        (path, tree): (&str, &Tree),
-        (offer, proposal): (&Offer, &Proposal),
+        path: &str,
+        tree: &Tree,
+        offer: &Offer,
+        proposal: &Proposal,
         same: Option<&SentPart>,
         status: &VolumeAnswer,
     ) -> Result<Outcome, StackError> {
@@ -142,7 +147,7 @@ impl Chooser<'_> {
                 "the list of the files in {path} is no tree, or does not have its id"
             )));
         }
-        let were_tracked = match self.were_tracked((path, tree), offer, proposal) {
+        let were_tracked = match self.were_tracked(path, tree, offer, proposal) {
             Ok(were_tracked) => were_tracked,
             Err(need) => return Ok(Outcome::needs(need)),
         };
@@ -195,7 +200,7 @@ impl Chooser<'_> {
             });
         }
         let to_send = if same.is_some() { 0 } else { bytes };
-        outcome.notes.push(text::changes(path, (&proposal.old, &proposal.new), keeps_untracked, to_send));
+        outcome.notes.push(text::changes(path, &proposal.old, &proposal.new, keeps_untracked, to_send));
         if found.conflicts.count > 0 {
             outcome.notes.push(text::overwritten(path, &found.conflicts));
         }

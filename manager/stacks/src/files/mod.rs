@@ -20,6 +20,7 @@ mod tests;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::image_transfer::Archive;
@@ -33,6 +34,7 @@ use self::known::{Known, in_spec};
 use self::layout::{SentMount, Tree};
 pub use self::messages::{Need, Offer, Offers, Uploaded};
 use self::nodes::{ClusterNodes, Nodes};
+use crate::revisions::Unpacked;
 use crate::{Answer, Request, StackError};
 
 /// Paths that nodes are asked about at a time.
@@ -59,22 +61,33 @@ impl Attached {
         (!needs.is_empty()).then(|| Answer { needs, ..Answer::default() })
     }
 
-    pub fn add_to(self, answer: &mut Answer) {
+    pub fn add_to(&self, answer: &mut Answer) {
         // The last line is the summary.
         let summary = answer.text.trim_end().rfind('\n').map_or(0, |end| end + 1);
         answer.text.insert_str(summary, &self.notes.iter().map(|note| format!("files: {note}\n")).collect::<String>());
-        answer.plan.notes.extend(self.notes);
-        answer.warnings.extend(self.warnings);
-        answer.omissions.extend(self.omissions);
-        answer.refusals.extend(self.refusals);
+        answer.plan.notes.extend_from_slice(&self.notes);
+        answer.warnings.extend_from_slice(&self.warnings);
+        answer.omissions.extend_from_slice(&self.omissions);
+        answer.refusals.extend_from_slice(&self.refusals);
         if answer.refusals.is_empty() {
-            answer.needs = self.needs;
+            answer.needs.clone_from(&self.needs);
         }
     }
 }
 
+/// The user's decision on whether a path holds data.
+struct Mark<'a> {
+    path: &'a String,
+    tree: &'a Tree,
+    is_data: bool,
+}
+
 /// Sets the files of each mount in `request`. Turns it into a dry run while it cannot be executed.
-pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<Attached, StackError> {
+pub(crate) async fn attach(
+    backend: &Backend,
+    request: &mut Request,
+    revisions: &Arc<Unpacked>,
+) -> Result<Attached, StackError> {
     let mounts = layout::mounts(&request.wanted);
     // Without a checkout, mounts are carried over with their files.
     if mounts.is_empty() || (request.wanted.checkout.is_none() && !request.wanted.is_rollback) {
@@ -83,15 +96,17 @@ pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<A
     let state = backend.control()?.current_state().await?;
     let view = state.clone();
     let stack = request.wanted.name.clone();
-    let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack)).await;
+    let revisions = Arc::clone(revisions);
+    let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack, &revisions)).await;
     let known = known.map_err(crate::stacks::internal)??;
-    attach_with(&ClusterNodes { backend, state }, request, (&mounts, &known), (backend.clock)().0).await
+    attach_with(&ClusterNodes { backend, state }, request, &mounts, &known, (backend.clock)().0).await
 }
 
 async fn attach_with(
     nodes: &dyn Nodes,
     request: &mut Request,
-    (mounts, known): (&[SentMount], &Known),
+    mounts: &[SentMount],
+    known: &Known,
     decision: u64,
 ) -> Result<Attached, StackError> {
     let checkout = request.wanted.checkout.clone().unwrap_or_default();
@@ -134,10 +149,10 @@ async fn attach_with(
                 about: tree.service.clone(),
             }));
             attached.refusals.extend(outcome.refusal.map(|message| Refusal { about: tree.service.clone(), message }));
-            marks.extend(outcome.set_data.map(|is_data| (path, tree, is_data)));
+            marks.extend(outcome.set_data.map(|is_data| Mark { path, tree, is_data }));
         }
         for mount in mounts {
-            let files = layout::files(mount, (&trees[&mount.relative.path], &choices), &checkout, known);
+            let files = layout::files(mount, &trees[&mount.relative.path], &choices, &checkout, known);
             if let Some(spec) = request.wanted.services.get_mut(&mount.service) {
                 layout::set(spec, &mount.relative.target, &files);
             }
@@ -178,9 +193,9 @@ async fn restore(nodes: &dyn Nodes, request: &mut Request, known: &Known) -> Vec
 
 /// Before the apply is stored: records the user's decisions in volumes, and has two nodes keep each image. Returns
 /// warnings.
-async fn secure(nodes: &dyn Nodes, request: &Request, marks: Vec<(&String, &Tree, bool)>) -> Vec<String> {
+async fn secure(nodes: &dyn Nodes, request: &Request, marks: Vec<Mark<'_>>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (path, tree, is_data) in marks {
+    for Mark { path, tree, is_data } in marks {
         let (_, unknown) = merge(nodes.ask(tree, &Ask::SetData(is_data)).await);
         warnings.extend(unknown.map(|why| format!("the decision on {path} holds for this apply only: {why}")));
     }
