@@ -7,7 +7,7 @@
 //! ```
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -195,7 +195,6 @@ impl Manager {
         let workers = raft.workers;
         let Consensus { runtime, lock, store, raft, clocks, proposer } =
             Consensus::start(&config, raft, disk, connector.clone(), clock).await?;
-        let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
         let seal = lock.seal();
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -217,7 +216,7 @@ impl Manager {
         let authority = Arc::new(StoreCa::new(Arc::clone(&store), raft.clone(), Arc::clone(&proposer)));
         // Before the server accepts connections.
         live.revoked().replace(store.view().removed_nodes());
-        let events = Arc::new(EventLog::open(config.dir.join(EVENTS)).map_err(at)?);
+        let events = Arc::new(open_events(&config.dir)?);
         let grants = Arc::<Grants>::default();
         let migration = Arc::new(Migration {
             store: Arc::clone(&store),
@@ -282,10 +281,9 @@ impl Manager {
         let stop_dispatching = stop.clone();
         parts.spawn(erase(async move { dispatching.run(stop_dispatching).await }));
 
-        let node = config.node;
         let parts = Mutex::new(parts);
         let runtime = Mutex::new(runtime);
-        let manager = Self { store, raft, control, membership, node, seal, stop, parts, runtime };
+        let manager = Self { store, raft, control, membership, node: config.node, seal, stop, parts, runtime };
         if let Some(new) = new
             && let Err(error) = manager.create_cluster(&config, new, &*proposer).await
         {
@@ -489,6 +487,10 @@ impl Consensus {
         let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
         Ok(Self { runtime, lock, store, raft, clocks, proposer: Arc::new(Proposals(proposer)) })
     }
+}
+
+fn open_events(dir: &Path) -> Result<EventLog, ManagerError> {
+    EventLog::open(dir.join(EVENTS)).map_err(|source| ManagerError::Directory { dir: dir.to_owned(), source })
 }
 
 fn is_manager(store: Arc<Store>) -> impl Fn(SocketAddr) -> bool {

@@ -53,7 +53,7 @@ impl GitServer {
         for (option, name) in [("SshdSessionPath", "sshd-session"), ("SshdAuthPath", "sshd-auth")] {
             let part = program.with_file_name("../usr/lib/openssh").join(name);
             if part.exists() {
-                config.push(format!("{option} {}\n", part.display()));
+                config += &format!("{option} {}\n", part.display());
             }
         }
         std::fs::write(path.join("sshd_config"), config)?;

@@ -41,7 +41,7 @@ impl Load {
                 let mut stream = open.remove(address).map_or_else(|| connect(address).map(BufReader::new), Ok)?;
                 *own = stream.get_ref().local_addr().ok();
                 if post(&mut stream, host)? {
-                    open.push((*address, stream));
+                    open.insert(*address, stream);
                 }
                 Ok(())
             }

@@ -93,7 +93,7 @@ impl Builds {
     pub fn forget_layers(&self, layers: &std::collections::BTreeSet<skep_proto::digest::Digest>) -> io::Result<()> {
         let entries = self.0.cache.list().into_iter().map(|listed| listed.entry);
         let of_layers = entries.filter(|entry| entry.layer.as_ref().is_some_and(|own| layers.contains(&own.diff_id)));
-        let ids: Vec<_> = of_layers.map(|entry| entry.id).into_iter().collect();
+        let ids: Vec<_> = of_layers.map(|entry| entry.id).collect();
         if ids.is_empty() { Ok(()) } else { self.0.cache.prune(&Prune { ids, ..Prune::default() }).map(drop) }
     }
 }

@@ -22,7 +22,7 @@ impl Runner {
     pub async fn freeze_volumes(&self, names: &[String], at_most: Duration) -> Result<Frozen, RunError> {
         let mut locks = Vec::with_capacity(names.len());
         // In the order of `share_volumes`, so that a start and a freeze cannot wait for each other.
-        for name in names.into_iter().collect::<BTreeSet<_>>() {
+        for name in names.iter().collect::<BTreeSet<_>>() {
             locks.push(self.lock_volume(name).await);
         }
         Ok(Frozen { containers: self.containers.freeze_writers(names, at_most).await?, _locks: locks })

@@ -58,7 +58,7 @@ impl Withdrawals {
                 result.endpoints.values().partition(|one| self.hosts.contains(&one.node));
             let served: BTreeSet<_> = others.iter().filter(|one| one.serving).filter_map(|one| one.service).collect();
             let spare = lost.iter().filter(|one| one.service.is_some_and(|service| served.contains(&service)));
-            for task in spare.map(|one| one.task).into_iter().collect::<Vec<_>>() {
+            for task in spare.map(|one| one.task).collect::<Vec<_>>() {
                 withdraw(&mut result, task, Fault::Dead);
             }
         }
@@ -94,8 +94,7 @@ pub async fn watch_hosts(
         let view = desired.view();
         let is_alone = session.borrow().manager.is_none();
         let serving = view.endpoints.values().filter(|one| one.serving && one.service.is_some()).map(|one| one.node);
-        let hosts: BTreeSet<_> =
-            serving.filter(|node| *node != own && (is_alone || dead.contains(node))).into_iter().collect();
+        let hosts: BTreeSet<_> = serving.filter(|node| *node != own && (is_alone || dead.contains(node))).collect();
         pause = PAUSE + PAUSE_PER_HOST * hosts.len() as u32;
         let found = if hosts.is_empty() { hosts } else { network.dead_hosts(hosts).await };
         for node in found.difference(&dead) {

@@ -302,8 +302,7 @@ impl AssignmentSet {
     pub fn suspend(&mut self) -> Option<Vec<Write>> {
         let stays =
             |entry: &AssignedEntry| self.specs.get(&entry.task.spec).is_some_and(|spec| spec.task.restarts_in_place);
-        let others: Vec<_> =
-            self.tasks.values().filter(|entry| !stays(entry)).map(|entry| entry.task.id).into_iter().collect();
+        let others: Vec<_> = self.tasks.values().filter(|entry| !stays(entry)).map(|entry| entry.task.id).collect();
         if others.len() == self.tasks.len() {
             return None;
         }

@@ -87,8 +87,8 @@ async fn a_complete_set_keeps_the_endpoints_at_current_positions_and_their_nodes
     let first = Assignments { positions: vec![at(1, 11), at(2, 22)], ..first };
     let resumed = |kept| Assignments { kept: vec![kept], ..set(4, true, vec![peer(3)]) };
     let (mut assigned, restored) = after(vec![first, resumed(at(1, 11))]).await;
-    assert_eq!(assigned.view.endpoints.keys().copied().into_iter().collect::<Vec<_>>(), [TaskId(1)]);
-    assert_eq!(assigned.view.peers.keys().copied().into_iter().collect::<Vec<_>>(), [NodeId(1), NodeId(3)]);
+    assert_eq!(assigned.view.endpoints.keys().copied().collect::<Vec<_>>(), [TaskId(1)]);
+    assert_eq!(assigned.view.peers.keys().copied().collect::<Vec<_>>(), [NodeId(1), NodeId(3)]);
     assert_eq!(assigned.positions, [(ServiceId(1), 11)].into());
     assert_eq!(assigned.view, restored.view);
     for lacking in [at(1, 12), at(2, 22)] {

@@ -133,7 +133,7 @@ impl Scope {
             }
         }
         labels.insert(TASK_ID_LABEL.to_owned());
-        let mut filters: BTreeMap<_, _> = self.filters.pairs().into_iter().collect();
+        let mut filters: BTreeMap<_, _> = self.filters.pairs().collect();
         filters.insert("label", labels.into_iter().collect());
         let filters = format!("filters={}", percent::encode(&serde_json::json!(filters).to_string()));
         let others = query.split('&').filter(|part| !part.starts_with("filters="));

@@ -71,12 +71,13 @@ pub fn groups(custom: &[Kind]) -> Vec<(&str, Vec<&str>)> {
     for (is_custom, group, version) in kinds.chain(ANSWERED.iter().map(|kind| (false, kind.group, kind.version))) {
         all.entry((is_custom, group)).or_default().insert(version);
     }
-    let sorted = |((_, group), versions)| {
+    let mut groups = Vec::new();
+    for ((_, group), versions) in all {
         let mut versions: Vec<_> = versions.into_iter().collect();
-        versions.sort_by_key(|version: &&str| Reverse(priority(version)));
-        (group, versions)
-    };
-    all.into_iter().map(sorted).collect()
+        versions.sort_by_key(|version| Reverse(priority(version)));
+        groups.push((group, versions));
+    }
+    groups
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -103,7 +103,7 @@ fn resolve(world: &World, target: &RequestTarget, to: &Destination<'_>) -> Resul
     let number = |value: &Value| value.as_u64().and_then(|number| u16::try_from(number).ok());
     if target.kind.kind == "Pod" {
         let pod = Pod::of(&object);
-        let declared: Vec<_> = pod.ports().map(|own| own.port).into_iter().collect();
+        let declared: Vec<_> = pod.ports().map(|own| own.port).collect();
         let port = if to.port.is_empty() { Ok(declared.first().copied().unwrap_or(80)) } else { to.port.parse() };
         let port = port.map_err(|_| Refusal::bad(format!("{:?} is not a port", to.port)))?;
         // The connection comes from the loopback address, which is the node's own for such a pod.

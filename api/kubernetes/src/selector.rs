@@ -104,9 +104,9 @@ impl Selector {
         self.fields.insert(
             0,
             Term {
-                path: NAME.1.to_owned(),
+                path: NAME.path.to_owned(),
                 absent: "",
-                test: requirement(NAME.0, Operator::In, vec![name.to_owned()]),
+                test: requirement(NAME.name, Operator::In, vec![name.to_owned()]),
             },
         );
     }
@@ -124,7 +124,7 @@ impl Selector {
 
     /// The only name that can match, if there is one.
     pub fn name(&self) -> Option<&str> {
-        let of_name = self.fields.iter().find(|term| term.path == NAME.1 && term.test.operator == Operator::In);
+        let of_name = self.fields.iter().find(|term| term.path == NAME.path && term.test.operator == Operator::In);
         of_name?.test.values.first().map(String::as_str)
     }
 

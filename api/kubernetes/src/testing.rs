@@ -78,7 +78,7 @@ impl Cluster {
     /// In one entry of the log, and so with one version.
     pub fn remove_together(&mut self, kind: &str, names: &[&str]) {
         let documents = names.iter().filter_map(|name| self.world().0.document(&path(kind, name)));
-        let removals: Vec<_> = documents.map(|document| Change::delete(&*document)).into_iter().collect();
+        let removals: Vec<_> = documents.map(|document| Change::delete(&*document)).collect();
         self.core.propose(vec![removals.into()]);
     }
 

@@ -108,8 +108,8 @@ impl Backend {
     /// Warns of the images whose tags were built, loaded or tagged again since the service was pinned to them.
     pub async fn outdated_pins(&self, spec: &ServiceSpec) -> Vec<String> {
         let pinned = spec.task.containers.iter().filter_map(|container| container.image.split_once('@'));
-        let pinned: BTreeMap<_, _> = pinned.map(|(tag, digest)| (tag.to_owned(), digest)).into_iter().collect();
-        let present = self.local_digests(&pinned.keys().cloned().into_iter().collect::<Vec<_>>()).await;
+        let pinned: BTreeMap<_, _> = pinned.map(|(tag, digest)| (tag.to_owned(), digest)).collect();
+        let present = self.local_digests(&pinned.keys().cloned().collect::<Vec<_>>()).await;
         let name = &spec.annotations.name;
         let warn = |(tag, _): (&String, _)| {
             format!(

@@ -20,8 +20,7 @@ fn grammar() -> Command {
 #[test]
 fn no_positional_argument_has_the_id_of_a_global_flag() {
     let skep = grammar();
-    let globals: Vec<_> =
-        skep.get_arguments().filter(|arg| arg.is_global_set()).map(clap::Arg::get_id).into_iter().collect();
+    let globals: Vec<_> = skep.get_arguments().filter(|arg| arg.is_global_set()).map(clap::Arg::get_id).collect();
     let mut left = vec![&skep];
     while let Some(command) = left.pop() {
         let taken = command.get_positionals().find(|arg| globals.contains(&arg.get_id()));

@@ -79,7 +79,7 @@ fn row(arg: &Arg) -> Option<String> {
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
         let values = values.iter().filter(|value| !value.is_hide_set() && !arg.is_hide_possible_values_set());
-        let values: Vec<_> = values.map(|value| format!("`{}`", value.get_name())).into_iter().collect();
+        let values: Vec<_> = values.map(|value| format!("`{}`", value.get_name())).collect();
         if !values.is_empty() {
             write!(help, " ({})", values.join(", ")).unwrap();
         }

@@ -234,7 +234,7 @@ pub fn task_counts(service: &Service, state: &State) -> TaskCounts {
     let with_lost = if may_have_lost { state.services().reference(service.id) } else { None };
     let rows = with_lost.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
     let is_lost = |row: &&TaskRow| row.is_live() && !row.is_step() && must_move(state, row) == Some(MustMove::Lost);
-    let lost: Vec<_> = rows.filter(is_lost).into_iter().collect();
+    let lost: Vec<_> = rows.filter(is_lost).collect();
     let restarting = if service.spec.task.restarts_in_place { state.services().reference(service.id) } else { None };
     let idle = restarting.into_iter().flat_map(|service| state.rows_of_service(service)).filter(|(handle, row)| {
         row.is_running() && in_place::has_no_process(state, *handle) && !(may_have_lost && is_lost(row))

@@ -127,7 +127,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let services = overview.services.len();
     let nodes = overview.nodes.len();
     let failing = found.iter().filter(|f| matches!(f.subject, Subject::Service(_)) && f.outcome == Outcome::Failed);
-    let failing = failing.map(|finding| &finding.subject).into_iter().collect::<BTreeSet<_>>().len();
+    let failing = failing.map(|finding| &finding.subject).collect::<BTreeSet<_>>().len();
     let absent = || overview.services.iter().filter(|service| outage::is_absent(overview, service));
     let is_unknown =
         |service: &&ServiceOverview| outage::own_tasks(service).any(|task| outage::may_serve(overview, task));
@@ -173,7 +173,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
         (0, 0) if services == 1 => format!("The only service is running on {}", count(nodes, "node")),
         (0, 0) => format!("All {} services are running on {}", number(services), count(nodes, "node")),
         (0, 1..) => {
-            format!("{}, all services are running", of_nodes.clone().into_iter().collect::<Vec<_>>().join(", "))
+            format!("{}, all services are running", of_nodes.clone().collect::<Vec<_>>().join(", "))
         }
     }
 }

@@ -121,8 +121,7 @@ impl Memory {
 /// The next message for a webhook, and what it has reported then. `None` when it knows everything.
 /// `others` counts the open problems that are recorded elsewhere.
 pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Value, Webhook)> {
-    let new: Vec<_> =
-        settled.present.values().filter(|finding| !webhook.open.contains_key(&finding.key())).into_iter().collect();
+    let new: Vec<_> = settled.present.values().filter(|finding| !webhook.open.contains_key(&finding.key())).collect();
     let (mut open, over): (BTreeMap<_, _>, _) =
         webhook.open.clone().into_iter().partition(|(key, _)| settled.recent.contains(key));
     if new.is_empty() && over.is_empty() {
@@ -135,7 +134,7 @@ pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Valu
 /// The body of a message. Slack and Mattermost show `text`, Discord `content`.
 fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Value {
     let headlines: Vec<_> = new.iter().map(|finding| finding.headline()).collect();
-    let resolved: Vec<_> = over.values().cloned().into_iter().collect();
+    let resolved: Vec<_> = over.values().cloned().collect();
     let mut room = TEXT;
     let mut listed = |word: &str, list: &[String]| {
         let fits = |line: &String| room.checked_sub(line.encode_utf16().count() + 1).map(|rest| room = rest).is_some();

@@ -487,7 +487,7 @@ mod tests {
             world.add_service(name, 1).stack(stack);
         }
         let overview = world.overview();
-        let names = |stack| overview.services_of(stack).map(ServiceOverview::name).into_iter().collect::<String>();
+        let names = |stack| overview.services_of(stack).map(ServiceOverview::name).collect::<String>();
         assert_eq!(["a", "ab", "b", "bb", "c", ""].map(names), ["y", "", "xz", "w", "", "alone"]);
     }
 

@@ -22,7 +22,7 @@ impl Control {
         let shown = self.search(&state, move |view| ShownConfig::all(view, stack.as_deref())).await?;
         let all = state.configs().values().cloned().chain(shown.into_iter().map(|one| one.config));
         let matching = all.filter(|c| lookup::matches(filter, &c.id, &c.spec.annotations));
-        Ok(matching.map(|c| (c.id, c)).into_iter().collect::<BTreeMap<_, _>>().into_values().collect())
+        Ok(matching.map(|c| (c.id, c)).collect::<BTreeMap<_, _>>().into_values().collect())
     }
 
     pub(super) async fn config(&self, reference: &str) -> Result<Arc<Config>, ControlError> {

@@ -162,7 +162,6 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
                     matches!(kind, Some(DocumentKind::Certificate | DocumentKind::Routes | DocumentKind::ClosedRoute))
                 })
             })
-            .into_iter()
             .collect(),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {

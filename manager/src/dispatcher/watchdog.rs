@@ -294,9 +294,8 @@ impl Serving {
     /// replacements of the first one's tasks.
     async fn doubt_overdue(&self, nodes: impl Iterator<Item = NodeId>) {
         let now = Instant::now();
-        let overdue = self.with_silence(|silence| {
-            nodes.filter(|id| silence.is_newly_overdue(*id, now)).into_iter().collect::<Vec<_>>()
-        });
+        let overdue =
+            self.with_silence(|silence| nodes.filter(|id| silence.is_newly_overdue(*id, now)).collect::<Vec<_>>());
         join_all(overdue.into_iter().flatten().map(|node| self.record_doubt(node))).await;
     }
 

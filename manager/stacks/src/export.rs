@@ -17,7 +17,7 @@ use crate::{ExportFormat, StackError, revisions};
 
 pub fn of(state: &dyn ClusterState, stack: &str, format: ExportFormat) -> Result<Exported, StackError> {
     let services = state.services().into_iter().filter(|found| found.spec.annotations.is_of(stack));
-    let mut specs: Vec<_> = services.map(|found| with_network_names(&found.spec, state)).into_iter().collect();
+    let mut specs: Vec<_> = services.map(|found| with_network_names(&found.spec, state)).collect();
     if specs.is_empty() {
         return Err(StackError::NotFound(format!("nothing found in stack: {stack}")));
     }

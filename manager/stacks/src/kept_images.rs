@@ -46,7 +46,7 @@ pub fn record(apply: &mut Apply, state: &dyn ClusterState) {
         let mut images = written.get(name).map(|spec| pinned(spec)).or_else(present).unwrap_or_default();
         images.retain(|image| image.contains('@') && !named.contains(image));
         if !images.is_empty() {
-            revision.images.push((name.clone(), images));
+            revision.images.insert(name.clone(), images);
         }
     }
 }

@@ -123,7 +123,7 @@ fn earlier_pins(
 ) -> BTreeMap<(String, String), String> {
     let wanted = &request.wanted;
     let mut pins = BTreeMap::new();
-    let mut absent: Vec<_> = wanted.services.keys().into_iter().collect();
+    let mut absent: Vec<_> = wanted.services.keys().collect();
     absent.retain(|name| state.service_named(name).is_none() && !wanted.directives.pulls.contains_key(*name));
     if absent.is_empty() || local.images.is_empty() {
         return pins;

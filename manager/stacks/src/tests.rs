@@ -69,7 +69,7 @@ fn of_two_applies_that_were_decided_together_one_is_written() {
 fn a_release_has_the_number_of_its_revision() {
     let numbers = |cluster: &Cluster| {
         let all = StoredRelease::all(&*cluster.state(), STACK).into_iter();
-        all.map(|one| (one.release.number, one.release.revision)).into_iter().collect::<Vec<_>>()
+        all.map(|one| (one.release.number, one.release.revision)).collect::<Vec<_>>()
     };
     let mut cluster = Cluster::new();
     let bad = "services: {a: {image: crashes, restart: 'no', ports: ['80:80']}}";

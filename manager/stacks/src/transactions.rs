@@ -190,7 +190,7 @@ impl Transactions {
     /// Creates the release. It also writes the open releases and the last one as they are, so that the transaction is
     /// refused if another apply or an undo begins first.
     fn begin(&self, mut release: Release, state: &dyn ClusterState) -> Vec<Step> {
-        let all: Vec<_> = StoredRelease::each(state, &self.stack).flatten().into_iter().collect();
+        let all: Vec<_> = StoredRelease::each(state, &self.stack).flatten().collect();
         let mut steps = Vec::new();
         let last = all.last().map(|last| last.release.number);
         for one in &all {

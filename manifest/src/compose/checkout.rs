@@ -129,7 +129,7 @@ mod tests {
         let volumes = "volumes: ['./a/../db/:/1', '.:/2', '../x:/3:ro', '~/y:/4', '${PWD}/z:/5', '/srv:/6', \
                        {type: bind, source: long, target: /7}]";
         let checkout = read(volumes, false).unwrap().checkout.unwrap();
-        let paths: Vec<_> = checkout.services["shop_app"].relative.values().map(String::as_str).into_iter().collect();
+        let paths: Vec<_> = checkout.services["shop_app"].relative.values().map(String::as_str).collect();
         assert_eq!(paths, ["./db", ".", "../x", "~/y", "./z", "./long"]);
         assert_eq!(checkout.paths["../x"].absolute, "/home/me/x");
         assert!(checkout.paths["./z"].is_absolute && !checkout.paths["./db"].is_absolute);

@@ -60,7 +60,7 @@ fn the_keys_of_a_single_host_reach_the_specs() {
     let wanted = wanted(FILE);
     let [vpn, client, mail] =
         ["demo_vpn", "demo_client", "demo_mail"].map(|name| canonical(&wanted.services[name].to_json()));
-    let ports: Vec<_> = vpn["EndpointSpec"]["Ports"].as_object().unwrap().keys().cloned().into_iter().collect();
+    let ports: Vec<_> = vpn["EndpointSpec"]["Ports"].as_object().unwrap().keys().cloned().collect();
     assert_eq!(ports, ["127.0.0.1:80:80/tcp", "53:53/udp", "::1:80:80/tcp"]);
     let options = json!({"skep.ipv4-address": "10.9.0.2", "skep.ipv6-address": "fd09::2"});
     assert_eq!(vpn["TaskTemplate"]["Networks"]["demo_net"]["DriverOpts"], options);

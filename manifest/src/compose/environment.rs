@@ -203,7 +203,7 @@ fn own_hosts(
 fn replace_hosts(labels: &mut Labels, hosts: &BTreeMap<String, String>) {
     let ServiceRoutes { served, names, .. } = ServiceRoutes::of(labels);
     let shared = served.iter().zip(names).filter(|(route, _)| hosts.contains_key(&route.host));
-    for (name, route) in shared.map(|(route, name)| (name, route)).into_iter().collect::<BTreeMap<_, _>>() {
+    for (name, route) in shared.map(|(route, name)| (name, route)).collect::<BTreeMap<_, _>>() {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
         labels.entry(label.clone()).and_modify(|texts| {
             *texts = texts.split(',').map(|text| with_own_host(text.trim(), hosts)).collect::<Vec<_>>().join(",");

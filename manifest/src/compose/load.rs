@@ -184,7 +184,7 @@ impl<'a> Loader<'a> {
         let is_cloned = self.options.earlier_dotenv.is_some();
         let others = |given: &Variables| {
             let differ = stored.iter().filter(|(name, value)| given.get(*name).is_some_and(|own| own != *value));
-            Some(listed(&differ.map(|(name, _)| name.clone()).into_iter().collect::<Vec<_>>(), "and"))
+            Some(listed(&differ.map(|(name, _)| name.clone()).collect::<Vec<_>>(), "and"))
                 .filter(|names| !names.is_empty())
         };
         if let (Some(names), false) = (others(&variables), is_cloned) {

@@ -213,10 +213,7 @@ fn neither_a_trailing_slash_nor_the_case_of_a_protocol_makes_another_entry() {
     let over = "services: {web: {volumes: ['/b:/data'], ports: [{target: 53, published: 53, protocol: UDP}]}}";
     let stack = read(&[("a.yml", base), ("b.yml", over)], &[], &fake::options()).unwrap();
     let spec = &stack.parts.services[0].spec;
-    assert_eq!(
-        (spec.mounts().map(|mount| &*mount.source).into_iter().collect::<Vec<_>>(), spec.ports().count()),
-        (vec!["/b"], 1)
-    );
+    assert_eq!((spec.mounts().map(|mount| &*mount.source).collect::<Vec<_>>(), spec.ports().count()), (vec!["/b"], 1));
 }
 
 #[test]

@@ -32,8 +32,7 @@ pub fn warn(objects: &Objects, services: &[StackService], pods: &[namespace::Wor
         return;
     }
     let all = objects.workloads.iter().zip(services).zip(pods);
-    let all: Vec<_> =
-        all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }).into_iter().collect();
+    let all: Vec<_> = all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }).collect();
     for built in &all {
         built.warn_of_downtime(problems);
         built.warn_of_ports_past_policies(problems);
@@ -181,7 +180,7 @@ impl Built<'_> {
 
     /// A connection to a published port of another node has the address of the client's node, which no policy refuses.
     fn warn_of_ports_past_policies(&self, problems: &mut Problems) {
-        let policies: Vec<_> = self.policies().filter(|(_, policy)| policy.ingress.is_some()).into_iter().collect();
+        let policies: Vec<_> = self.policies().filter(|(_, policy)| policy.ingress.is_some()).collect();
         if policies.is_empty() {
             return;
         }

@@ -345,7 +345,7 @@ fn reread_secrets(
     let may_copy = |document: &&Value| has_docker_model || document["metadata"]["annotations"].get(DEFAULTS).is_some();
     let mut wanted: BTreeSet<(String, String)> = shown_in_variables(documents.iter().filter(may_copy).cloned())
         .into_iter()
-        .map(|(namespace, name, _)| (namespace, name))
+        .map(|shown| (shown.namespace, shown.name))
         .collect();
     for document in &documents {
         let namespace = namespace_of(document);

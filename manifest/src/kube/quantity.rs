@@ -27,8 +27,8 @@ pub fn canonical(value: &Value) -> Option<String> {
     let reduced = |mut number: i128, base: i128, steps: usize| {
         let mut step = 0;
         while number % base == 0 && step + 1 < steps {
-            number = number / base;
-            step = step + 1;
+            number /= base;
+            step += 1;
         }
         (number, step)
     };

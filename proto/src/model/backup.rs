@@ -404,7 +404,7 @@ impl Bucket {
         let value = |wanted: &'static str| {
             let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
             let values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(wanted));
-            match values.map(|(_, value)| value.trim().trim_matches(['"', '\''])).into_iter().collect::<Vec<_>>()[..] {
+            match values.map(|(_, value)| value.trim().trim_matches(['"', '\''])).collect::<Vec<_>>()[..] {
                 [one] if !one.is_empty() && one.chars().all(|c| c.is_ascii_graphic()) => Ok(one.to_owned()),
                 _ => Err(BucketError::Key { name: wanted }),
             }

@@ -83,7 +83,7 @@ impl TsigKey {
             let ([algorithm, name, secret]
             | ["key", name, "algorithm", algorithm, "secret", secret]
             | ["key", name, "secret", secret, "algorithm", algorithm]) =
-                words.filter(|word| !word.is_empty()).into_iter().collect::<Vec<_>>()[..]
+                words.filter(|word| !word.is_empty()).collect::<Vec<_>>()[..]
             else {
                 return None;
             };

@@ -217,7 +217,7 @@ pub fn is_own_label(key: &str) -> bool {
 
 /// The labels that [`Protection`] reads, as a list for messages.
 pub fn label_names() -> String {
-    labels().into_iter().collect::<Vec<_>>().join(", ")
+    labels().collect::<Vec<_>>().join(", ")
 }
 
 /// Whether the key is a label that [`Protection`] reads, or begins like one.

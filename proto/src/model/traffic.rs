@@ -178,8 +178,8 @@ impl RouteTraffic {
         self.total.add(&other.total);
         self.recent.add(&other.recent);
         self.recent_millis = self.recent_millis.max(other.recent_millis);
-        self.in_flight = self.in_flight + other.in_flight;
-        self.held = self.held + other.held;
+        self.in_flight += other.in_flight;
+        self.held += other.held;
     }
 
     /// Requests a second, their share of failures, and the time in which 95 % were answered; for people.

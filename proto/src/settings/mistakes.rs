@@ -143,7 +143,7 @@ pub fn of_plain_volume(name: &str, key: &str) -> Option<String> {
 /// The first one.
 pub fn check_service<'a>(spec: &'a ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Mistake<'a>> {
     let known = before.into_iter().flat_map(of_service).filter(|mistake| mistake.is_unsafe);
-    let known: BTreeSet<_> = known.map(|mistake| mistake.key).into_iter().collect();
+    let known: BTreeSet<_> = known.map(|mistake| mistake.key).collect();
     let new = of_service(spec).find(|mistake| mistake.is_unsafe && !known.contains(mistake.key));
     new.map_or(Ok(()), Err)
 }

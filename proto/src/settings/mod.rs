@@ -119,7 +119,7 @@ pub fn option(family: &str, name: &str) -> Option<&'static Setting> {
 
 /// The options of a family, as a list for messages.
 pub fn option_names(family: &str) -> String {
-    options(family).map(|(name, _)| name).into_iter().collect::<Vec<_>>().join(", ")
+    options(family).map(|(name, _)| name).collect::<Vec<_>>().join(", ")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

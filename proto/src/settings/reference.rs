@@ -158,7 +158,7 @@ fn labels(object: Object) -> Value {
         Some(prefix) => prefix.replace('.', "\\."),
         None => format!("{}(=|$)", setting.key.replace('.', "\\.")),
     };
-    let known = format!("^({})", all.map(pattern).into_iter().collect::<Vec<_>>().join("|"));
+    let known = format!("^({})", all.map(pattern).collect::<Vec<_>>().join("|"));
     let key = json!({"anyOf": [{"pattern": known}, {"not": {"pattern": "^(io\\.)?skep\\."}}]});
     let properties: Map<_, _> = named.map(|setting| (setting.key.to_owned(), scalar(setting))).collect();
     json!({"properties": properties, "propertyNames": key, "items": key})

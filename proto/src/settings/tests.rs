@@ -232,8 +232,7 @@ fn named_routes_with_a_host_keep_working() {
 fn labels_of_a_container_are_misplaced_unless_the_service_has_them_too() {
     for label in ["skep.route=a.test", "skep.backup.dump=pg_dump", "skep.route.allow=::1"] {
         let spec = service("", label);
-        let found: Vec<_> =
-            mistakes::of_service(&spec).map(|mistake| (mistake.kind, mistake.is_unsafe)).into_iter().collect();
+        let found: Vec<_> = mistakes::of_service(&spec).map(|mistake| (mistake.kind, mistake.is_unsafe)).collect();
         assert_eq!(found, [(Kind::Misplaced, false)], "{label}");
         assert_eq!(messages(&service(label, label)), [""; 0]);
     }

@@ -28,7 +28,7 @@ impl Type {
     fn rewritten(self, text: &str) -> Option<String> {
         let list = |text: &str| {
             let items = text.split(|c: char| c == ',' || c.is_whitespace());
-            items.filter(|item| !item.is_empty()).into_iter().collect::<Vec<_>>().join(",")
+            items.filter(|item| !item.is_empty()).collect::<Vec<_>>().join(",")
         };
         Some(match self {
             Self::Flag => parse_flag(text).or_else(|| ["0", "1"].contains(&text).then_some(text == "1"))?.to_string(),

@@ -59,7 +59,7 @@ impl Engine {
 
     /// Ends the programs of a service, or all, as an event from outside would.
     pub fn end_all(&self, service: Option<&str>, code: i32, cause: Cause) -> usize {
-        let mut units: Vec<_> = self.runs.lock().values().map(|run| run.unit.clone()).into_iter().collect();
+        let mut units: Vec<_> = self.runs.lock().values().map(|run| run.unit.clone()).collect();
         units.retain(|unit| service.is_none_or(|service| unit.spec.service_name == service));
         units.iter().for_each(|unit| self.end(unit, Exit { code, cause: Some(cause), ..Exit::default() }));
         units.len()
@@ -71,13 +71,13 @@ impl Engine {
 
     /// The open ports in the network namespace of each running container.
     pub fn listening(&self) -> BTreeMap<String, BTreeSet<u16>> {
-        let tasks: Vec<_> = self.runs.lock().keys().copied().into_iter().collect();
+        let tasks: Vec<_> = self.runs.lock().keys().copied().collect();
         tasks.into_iter().map(|task| (ContainerId::of_task(task, 0).to_string(), self.ports(task))).collect()
     }
 
     /// The routes of those pages that its containers answer without an error.
     pub fn answered(&self, pages: &BTreeMap<String, Vec<Page>>) -> BTreeMap<String, BTreeSet<String>> {
-        let tasks: Vec<_> = self.runs.lock().keys().copied().into_iter().collect();
+        let tasks: Vec<_> = self.runs.lock().keys().copied().collect();
         let of_task = |task| {
             let (id, pages) = pages.get_key_value(&ContainerId::of_task(task, 0).to_string())?;
             let good = pages.iter().filter(|page| self.status(task, page).is_some_and(|status| status < 500));
@@ -292,14 +292,8 @@ impl Executor for Engine {
 
     /// The containers in its network namespace end with it.
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
-        let joined: Vec<_> = self
-            .runs
-            .lock()
-            .values()
-            .filter(|run| run.network == task)
-            .map(|run| run.unit.clone())
-            .into_iter()
-            .collect();
+        let joined: Vec<_> =
+            self.runs.lock().values().filter(|run| run.network == task).map(|run| run.unit.clone()).collect();
         for unit in joined {
             self.note(&unit, "loses its network");
             self.end(&unit, Exit { code: 143, is_interrupted: true, ..Exit::default() });

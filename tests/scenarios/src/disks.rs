@@ -61,7 +61,7 @@ impl Machines {
         let orders = orders::of_node(state, machine.id);
         let mut transfers: Vec<_> = orders.volumes.iter().filter_map(|order| self.play_role(machine, order)).collect();
         transfers.extend(orders.standbys.iter().flat_map(|order| self.stand_by(machine, order)));
-        let mut volumes: Vec<_> = machine.engine.volumes.lock().keys().cloned().into_iter().collect();
+        let mut volumes: Vec<_> = machine.engine.volumes.lock().keys().cloned().collect();
         if machine.disk.lock().condition == Condition::Failed {
             volumes.clear();
         }

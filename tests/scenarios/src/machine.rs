@@ -172,7 +172,7 @@ fn record(cluster: &Cluster, batch: &[StatusReport]) {
         let state = world.view();
         let changes =
             batch.iter().filter_map(|report| state.report_status(state.reference(report.task)?, &report.status));
-        let groups: Vec<_> = changes.map(Group::of).into_iter().collect();
+        let groups: Vec<_> = changes.map(Group::of).collect();
         if !groups.is_empty() {
             world.propose(groups);
         }

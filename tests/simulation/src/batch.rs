@@ -88,7 +88,7 @@ impl Batch {
         let mut at = 0;
         for _ in 0..self.shrink {
             if at >= kept.len() {
-                group = group / 2;
+                group /= 2;
                 at = 0;
             }
             if group == 0 || kept.is_empty() {

@@ -151,7 +151,7 @@ impl Scenario {
 fn draw_hardships(rng: &mut StdRng) -> Vec<Hardship> {
     let (deaths, others): (Vec<Hardship>, Vec<_>) = Hardship::value_variants().iter().partition(|one| one.is_death());
     let count = rng.random_range(1..=2);
-    let mut drawn: Vec<_> = others.sample(rng, count).copied().into_iter().collect();
+    let mut drawn: Vec<_> = others.sample(rng, count).copied().collect();
     if let Some(death) = deaths.choose(rng)
         && rng.random_ratio(3, 4)
     {

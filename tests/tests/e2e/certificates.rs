@@ -41,7 +41,7 @@ fn an_order_is_answered_by_a_worker_and_continued_by_the_next_leader() {
     pebble.resolve("late.example.com", &lab.gateway());
     create(&lab, "late", "--route late.example.com --constraint node.role==worker");
     // Pebble validates three times.
-    let challenges: Vec<_> = between.incoming().take(3).flatten().into_iter().collect();
+    let challenges: Vec<_> = between.incoming().take(3).flatten().collect();
     let nodes = lab.docker("m1", &["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"]).expect("it lists");
     let leader = nodes.lines().find_map(|line| line.strip_suffix(" Leader")).expect("there is a leader");
     lab.lab(&["kill", leader]).expect("the leader dies");

@@ -200,7 +200,7 @@ mod tests {
         fs::hard_link(own.join("log"), own.join("again")).unwrap();
         let folders = [(own, Kind::Logs("a".into())), (layer, Kind::Layer("a".into()))].into();
         let users = count(&folders, dir.path().metadata().unwrap().dev()).into_iter();
-        let found: Vec<_> = users.map(|user| (user.bytes >> 20, user.files, user.largest_file)).into_iter().collect();
+        let found: Vec<_> = users.map(|user| (user.bytes >> 20, user.files, user.largest_file)).collect();
         assert_eq!(found, [(2, 3, Some("/var/app.log".into())), (1, 1, None)]);
     }
 }

@@ -58,8 +58,7 @@ impl NodeEngine {
     fn written_folders(&self) -> BTreeMap<PathBuf, Kind> {
         let root = &self.inner.facts.root;
         let own = std::fs::read_dir(root).into_iter().flatten().flatten();
-        let mut folders: BTreeMap<_, _> =
-            own.map(|entry| (entry.path(), Kind::Own(entry.path()))).into_iter().collect();
+        let mut folders: BTreeMap<_, _> = own.map(|entry| (entry.path(), Kind::Own(entry.path()))).collect();
         folders.extend(["build", "content", "ingest", "layers"].map(|name| (root.join(name), Kind::Images)));
         for Folders { name, layer, own, binds } in self.runner.containers.folders() {
             folders.extend(
@@ -75,5 +74,5 @@ impl NodeEngine {
 
 /// The end of a check's text.
 fn largest(consumers: impl Iterator<Item = String>) -> String {
-    format!("; the largest are {}", consumers.take(NAMED).into_iter().collect::<Vec<_>>().join(", "))
+    format!("; the largest are {}", consumers.take(NAMED).collect::<Vec<_>>().join(", "))
 }

@@ -188,7 +188,6 @@ impl Containers {
                     processes: budget::processes(&cgroups, &name),
                 }
             })
-            .into_iter()
             .collect()
     }
 

@@ -144,7 +144,7 @@ impl Decoder {
             let packed = lengths.get_u32_le();
             let length = (packed >> 2) as usize;
             at = at.wrapping_add(times.get_u64_le());
-            end = end + length;
+            end += length;
             if length == 0 || end > self.lines.text.len() {
                 return Err(invalid("has a line outside of its text"));
             }

@@ -58,8 +58,8 @@ pub fn plan<'a>(mut services: Vec<Stored<'a>>, cap: u64, shortage: u64) -> Vec<&
         let oldest = same_name.iter_mut().filter_map(|service| Some((service.segments.front()?.last, service)));
         let Some((_, service)) = oldest.min_by_key(|(last, _)| *last) else { break };
         let freed = service.segments.pop_front().map_or(0, |segment| on_disk(segment.bytes));
-        *used = *used - freed;
-        total = total - freed;
+        *used -= freed;
+        total -= freed;
         removed.push(service.id);
     }
     removed

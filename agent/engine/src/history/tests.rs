@@ -342,7 +342,7 @@ fn requests_are_summed_for_each_step_also_on_a_node_without_tasks() {
     node.restart();
     let series = |query: HistoryQuery| {
         let found = node.history.load(&query, Timestamp(DAY)).unwrap().requests.into_values().flatten();
-        found.map(|(at, counts)| (at, counts.requests(), counts.failures())).into_iter().collect::<Vec<_>>()
+        found.map(|(at, counts)| (at, counts.requests(), counts.failures())).collect::<Vec<_>>()
     };
     assert_eq!(series(all()), [(0, 2, 1), (300, 1, 0)]);
     assert_eq!(series(HistoryQuery { step_seconds: 1200, ..all() }), [(0, 3, 1)]);

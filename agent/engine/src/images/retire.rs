@@ -83,8 +83,7 @@ impl Images {
         let asked = self.0.catalog.state();
         let asked_at = (self.0.clock)();
         let inner = self.0.clone();
-        let candidates: Vec<_> =
-            asked.images.values().filter(|s| is_of_stacks(&asked, &s.record, asked_at)).into_iter().collect();
+        let candidates: Vec<_> = asked.images.values().filter(|s| is_of_stacks(&asked, &s.record, asked_at)).collect();
         let candidates = inner.pins.while_locked(|is_held| {
             candidates.iter().map(|stored| stored.record.id).filter(|id| !is_held(id)).collect::<Vec<_>>()
         });

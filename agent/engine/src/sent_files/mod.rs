@@ -74,7 +74,7 @@ impl Scope {
 
     /// Its entries, and the others.
     fn split(&self, mut listing: Listing) -> (Listing, Listing) {
-        let others: Vec<_> = listing.0.keys().filter(|path| !self.has(path)).cloned().into_iter().collect();
+        let others: Vec<_> = listing.0.keys().filter(|path| !self.has(path)).cloned().collect();
         let others = Listing(others.iter().filter_map(|path| listing.0.remove_entry(path)).collect());
         (listing, others)
     }
@@ -115,7 +115,7 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
     }
     let differences = disk.compare(&sent, &new)?;
     let removed = differences.iter().filter(|one| one.verdict == Verdict::Send && one.new.is_none());
-    let removed: BTreeSet<_> = removed.map(|one| one.path).into_iter().collect();
+    let removed: BTreeSet<_> = removed.map(|one| one.path).collect();
     let is_folder = |entry: &Entry| entry.content == Content::Directory;
     for difference in &differences {
         let path = difference.path.get(scope.location.len() + 1..).unwrap_or_default();

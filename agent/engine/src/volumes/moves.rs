@@ -27,7 +27,7 @@ impl Volumes {
 
     /// For each volume that was sealed and opened again, the epoch of that seal. No other node had it open then.
     pub fn epochs(&self) -> BTreeMap<String, u64> {
-        let names: Vec<_> = self.0.volumes().keys().cloned().into_iter().collect();
+        let names: Vec<_> = self.0.volumes().keys().cloned().collect();
         let open = names.into_iter().filter(|name| self.sealed_at(name).is_none());
         open.filter_map(|name| Some((read_epoch(&self.0.root.join(&name).join(OPENED))?, name)))
             .map(|(epoch, name)| (name, epoch))

@@ -159,7 +159,7 @@ impl Client {
         let Ok(dir) = File::open(&self.dir) else { return Ok(Vec::new()) };
         let mut processes = Vec::new();
         let names = fs::read_dir(&self.dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        for name in names.filter(|name| name.ends_with(SUFFIX)).into_iter().collect::<Vec<_>>() {
+        for name in names.filter(|name| name.ends_with(SUFFIX)).collect::<Vec<_>>() {
             let connected = async {
                 Process::connect(name.clone(), UnixStream::connect(short_path(&dir, &name)).await?, &[]).await
             };

@@ -98,10 +98,9 @@ fn matches(hash: &PasswordHash, password: &[u8]) -> bool {
 /// Apache's variant of md5crypt, which `htpasswd` writes by default.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
     let md5 = |parts: &[&[u8]]| -> [u8; 16] { parts.iter().fold(Md5::new(), Md5::chain_update).finalize().into() };
-    let filler: Vec<_> =
-        md5(&[password, salt, password]).into_iter().cycle().take(password.len()).into_iter().collect();
+    let filler: Vec<_> = md5(&[password, salt, password]).into_iter().cycle().take(password.len()).collect();
     let lengths = std::iter::successors(Some(password.len()), |n| Some(n >> 1)).take_while(|n| *n > 0);
-    let bits: Vec<_> = lengths.map(|n| if n & 1 == 1 { 0 } else { password[0] }).into_iter().collect();
+    let bits: Vec<_> = lengths.map(|n| if n & 1 == 1 { 0 } else { password[0] }).collect();
     let mut state = md5(&[password, b"$apr1$", salt, &filler, &bits]);
     for round in 0..1000 {
         let (first, last) = if round % 2 == 1 { (password, &state[..]) } else { (&state[..], password) };

@@ -88,7 +88,7 @@ pub async fn send(
         request = match (error.as_mut().and_then(TrySendError::take_message), copy) {
             (Some(unsent), _) if exchange.began.elapsed() < options.hold.max(Duration::from_secs(1)) => unsent,
             (_, Some((method, uri, headers))) if may_repeat => {
-                exchange.retries = exchange.retries + 1;
+                exchange.retries += 1;
                 exchange.has_failed = true;
                 let mut again = Request::new(Upload::default());
                 *again.method_mut() = method;

@@ -142,8 +142,8 @@ impl Builder {
 
     /// Makes a complete request remove what it does not name.
     fn add_removals(&self, request: &mut GatewayRequest) {
-        let mut services: BTreeSet<_> = self.services.keys().into_iter().collect();
-        let mut hosts: BTreeSet<_> = self.certificates.keys().into_iter().collect();
+        let mut services: BTreeSet<_> = self.services.keys().collect();
+        let mut hosts: BTreeSet<_> = self.certificates.keys().collect();
         for change in &request.changes {
             if let GatewayChange::PutService(service) = change {
                 services.remove(&service.id);
@@ -301,7 +301,7 @@ impl Builder {
             thumbprint: managed.map(|managed| managed.thumbprint.clone()).unwrap_or_default(),
             ..Host::default()
         };
-        for same in targets.into_iter().collect::<Vec<_>>().chunk_by(|((a, _), _), ((b, _), _)| a == b) {
+        for same in targets.iter().collect::<Vec<_>>().chunk_by(|((a, _), _), ((b, _), _)| a == b) {
             let mut targets: Vec<_> = same.iter().map(|(_, target)| Arc::clone(target)).collect();
             targets.sort_by_key(|target| (target.is_reserved, target.route.weight.is_some()));
             targets.truncate(targets.iter().filter(|target| !target.is_reserved).count().max(1));

@@ -45,8 +45,7 @@ async fn cors_answers_preflights_before_the_guards_and_replaces_the_headers_of_t
         let headers = answer.lines().filter_map(|line| line.split_once(": "));
         let lines = headers.map(|(name, value)| format!("{}: {value}", name.to_lowercase()));
         let lines = lines.filter(|line| line.starts_with("access-control-") || line.starts_with("vary"));
-        let mut lines: Vec<_> =
-            lines.map(|line| line.trim_start_matches("access-control-").to_owned()).into_iter().collect();
+        let mut lines: Vec<_> = lines.map(|line| line.trim_start_matches("access-control-").to_owned()).collect();
         lines.sort_unstable();
         (status(answer), lines.join("|"))
     };

@@ -227,7 +227,7 @@ impl Shared {
             }
             Parsed::Request(request) => request,
         };
-        reply.extend(match decide(&request, known.0, known.1, scratch.rng) {
+        reply.extend(match decide(&request, &settings.zones, &zones, scratch.rng) {
             Decision::Addresses(addresses) => request.addresses(&addresses, transport),
             Decision::Pointer(name) => request.pointer(&name, transport),
             Decision::Nothing => request.status(ResponseCode::NoError),

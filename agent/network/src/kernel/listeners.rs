@@ -63,8 +63,7 @@ impl Inner {
             Protocol::Udp => [self.config.wireguard_port, self.config.vxlan_port, ENCRYPTED_PORT].contains(number),
             Protocol::Tcp | Protocol::Sctp => [CLUSTER_PORT, PEERS_PORT].contains(number),
         };
-        let stable: BTreeSet<_> =
-            self.sockets.lock().listeners.stable().filter(|port| !is_known(port)).into_iter().collect();
+        let stable: BTreeSet<_> = self.sockets.lock().listeners.stable().filter(|port| !is_known(port)).collect();
         let reported = contested.iter().chain(stable.difference(&contested)).take(MAX_REPORTED);
         let reported = reported.filter_map(|port| Some((*port, sockets.get(port)?.clone()))).collect();
         blocking(move || Ok(self.with_programs(&reported))).await
@@ -75,7 +74,7 @@ impl Inner {
         let mut names = std::mem::take(&mut self.sockets.lock().programs);
         names.retain(|port, _| sockets.contains_key(port));
         if names.len() < sockets.len() {
-            let mut found = doctor::programs(&sockets.values().cloned().into_iter().collect::<Vec<_>>());
+            let mut found = doctor::programs(&sockets.values().cloned().collect::<Vec<_>>());
             for (port, socket) in sockets {
                 names.entry(*port).or_insert_with(|| found.remove(&socket.inode).unwrap_or_default().0);
             }

@@ -205,7 +205,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.record");
         assert_eq!(LastKnownCluster::read(&path), LastKnownCluster::default());
-        let v4 = Some(Ipv4Addr::new(192, 0, 2, 1));
+        let own = Ipv4Addr::new(192, 0, 2, 1);
+        let v4 = Some(own);
         let v6 = Some("2001:db8::1".parse().unwrap());
         let all = LastKnownCluster {
             index: Some(7),
@@ -213,9 +214,9 @@ mod tests {
             peers: [(1, Underlay { v4, v6 }), (2, Underlay { v4, v6: None }), (3, Underlay { v4: None, v6 })].into(),
             ipv4_only: [2].into(),
             mesh: MeshTransport { encrypted: false, mtu: Some(1400), port: 4789 },
-            ingress: [(80, None, vec![]), (81, None, vec![v4.unwrap()]), (82, v4, vec![])]
+            ingress: [(80, None, vec![]), (81, None, vec![own]), (82, v4, vec![])]
                 .map(|(port, address, twins)| {
-                    let published = Published { target: 8080, tasks: vec![v4.unwrap()], twins };
+                    let published = Published { target: 8080, tasks: vec![own], twins };
                     ((Protocol::Tcp, port, address.map(std::net::IpAddr::V4)), Arc::new(published))
                 })
                 .into_iter()
@@ -230,9 +231,8 @@ mod tests {
         assert_eq!((read.underlay.v6, read.ipv4_only, read.mesh), (v6, BTreeSet::new(), MeshTransport::default()));
         all.write(&path).unwrap();
         let (earlier, _) = record::read_with::<PersistedV4, PersistedV6>(&path).unwrap();
-        assert_eq!(earlier.ingress.keys().map(|port| port.1).into_iter().collect::<Vec<_>>(), [80, 81]);
-        let old =
-            PersistedV4 { index: Some(7), underlay: v4, peers: [(2, v4.unwrap())].into(), ..PersistedV4::default() };
+        assert_eq!(earlier.ingress.keys().map(|port| port.1).collect::<Vec<_>>(), [80, 81]);
+        let old = PersistedV4 { index: Some(7), underlay: v4, peers: [(2, own)].into(), ..PersistedV4::default() };
         record::write(&path, &old).unwrap();
         let read = LastKnownCluster::read(&path);
         assert_eq!((read.underlay, read.peers), (Underlay { v4, v6: None }, [(2, Underlay { v4, v6: None })].into()));

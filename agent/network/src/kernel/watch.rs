@@ -212,7 +212,7 @@ impl Inner {
         changed.is_partial = false;
         for (id, cell) in self.switches.all() {
             if all {
-                changed.switches.push(id);
+                changed.switches.insert(id);
             }
             let Some(mut switch) = cell.try_lock() else {
                 changed.is_partial = true;
@@ -226,7 +226,7 @@ impl Inner {
         }
         for (id, cell) in self.live.all() {
             if all {
-                changed.sandboxes.push(id.clone());
+                changed.sandboxes.insert(id.clone());
             }
             let Ok(mut live) = cell.try_lock() else {
                 changed.is_partial = true;

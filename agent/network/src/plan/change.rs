@@ -53,7 +53,7 @@ impl<'a> Change<'a> {
             let names: BTreeSet<_> = of_services.chain(self.namespaces.iter().map(String::as_str)).collect();
             let frontends =
                 names.into_iter().filter_map(|name| view.namespaces.get(name)).flat_map(|one| one.frontends());
-            let owners: BTreeSet<_> = frontends.map(|(_, frontend)| &frontend.owner).into_iter().collect();
+            let owners: BTreeSet<_> = frontends.map(|(_, frontend)| &frontend.owner).collect();
             if !owners.is_empty() {
                 self.services.extend(view.services.values().filter(|one| owners.contains(&one.name)).map(|one| one.id));
             }

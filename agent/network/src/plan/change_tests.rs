@@ -212,7 +212,7 @@ proptest! {
     #[test]
     fn incremental_updates_equal_a_full_plan(rounds in prop::collection::vec(steps(), 1..8), on_both in any::<bool>()) {
         let mut networks = BTreeSet::from([network(1)]);
-        if on_both { networks.push(network(0)); }
+        if on_both { networks.insert(network(0)); }
         let local = BTreeSet::from([IpAddr::V4(Ipv4Addr::new(10, 0, 0, 13))]);
         let end = |peer: &Peer| peer.data_path.first().copied();
         let local_switch = |on| LocalSwitch { network: network(on), node: Some(HERE), local: &local, ipv6: true };

@@ -52,8 +52,8 @@ pub fn overlapping(listeners: &BTreeSet<Port>, (protocol, number, address): Port
 
 /// The published ports without the addresses on which programs listen.
 pub fn spare(mut ingress: Ingress, listeners: &BTreeSet<Port>) -> Ingress {
-    for port in ingress.keys().copied().into_iter().collect::<Vec<_>>() {
-        let own: Vec<_> = overlapping(listeners, port).into_iter().collect();
+    for port in ingress.keys().copied().collect::<Vec<_>>() {
+        let own: Vec<_> = overlapping(listeners, port).collect();
         if own.iter().any(|own| own.2.is_none() || *own == port) {
             ingress.remove(&port);
         } else {
@@ -93,7 +93,7 @@ mod tests {
             listeners.observe(open.iter().copied().collect(), true);
             (
                 listeners.contested([ssh, drawn].into_iter()).into_iter().collect::<Vec<_>>(),
-                listeners.stable().into_iter().collect::<Vec<_>>(),
+                listeners.stable().collect::<Vec<_>>(),
             )
         };
         assert_eq!(check(&[]), (vec![], vec![]));

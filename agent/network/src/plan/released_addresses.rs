@@ -82,12 +82,11 @@ pub fn released(change: &Change<'_>) -> TaskAddresses {
 pub fn rebooted(before: &NetworkView, change: &Change<'_>, own: Option<NodeId>) -> TaskAddresses {
     let pairs = change.peers.iter().filter_map(|(old, new)| old.zip(*new));
     let booted = pairs.filter(|(old, new)| old.boot != new.boot && old.boot != 0 && new.boot != 0);
-    let nodes: BTreeSet<_> = booted.map(|(_, new)| new.node).filter(|node| Some(*node) != own).into_iter().collect();
+    let nodes: BTreeSet<_> = booted.map(|(_, new)| new.node).filter(|node| Some(*node) != own).collect();
     if nodes.is_empty() {
         return TaskAddresses::default();
     }
-    let tasks: Vec<_> =
-        before.endpoints.values().filter(|endpoint| nodes.contains(&endpoint.node)).into_iter().collect();
+    let tasks: Vec<_> = before.endpoints.values().filter(|endpoint| nodes.contains(&endpoint.node)).collect();
     addresses_of(tasks.iter())
 }
 

@@ -68,7 +68,7 @@ impl Clients {
     /// Waits until the connections that are open now have ended.
     pub fn wait_for_open_connections(&self) {
         let counts = || self.ended.iter().map(|ended| ended.load(Ordering::SeqCst));
-        let before: Vec<_> = counts().into_iter().collect();
+        let before: Vec<_> = counts().collect();
         eventually("the end of open connections", || counts().zip(&before).all(|(now, before)| now > *before));
     }
 

@@ -200,8 +200,8 @@ impl Executor for NodeExecutor {
         let mut all = std::collections::BTreeMap::<TaskId, super::Used>::new();
         for (task, used) in self.runner.containers.used_by(tasks.into_iter().flat_map(of_task).collect()).await {
             let sum = all.entry(task).or_default();
-            sum.cpu = sum.cpu + std::time::Duration::from_nanos(used.cpu);
-            sum.memory = sum.memory + used.memory;
+            sum.cpu += std::time::Duration::from_nanos(used.cpu);
+            sum.memory += used.memory;
         }
         all
     }

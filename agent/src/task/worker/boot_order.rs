@@ -36,7 +36,7 @@ pub(super) fn awaited(deps: &Deps, unit: &TaskUnit, waited: Duration) -> Option<
 
 fn is_awaited(deps: &Deps, dependency: &Dependency, waited: Duration) -> bool {
     let own = deps.desired.tasks_named(&dependency.service).into_iter();
-    let own: Vec<_> = own.map(|task| progress(deps.reports.observed(task), dependency.condition)).into_iter().collect();
+    let own: Vec<_> = own.map(|task| progress(deps.reports.observed(task), dependency.condition)).collect();
     let view = deps.desired.view();
     let service = view.services.values().find(|service| service.name == dependency.service).map(|service| service.id);
     let others =

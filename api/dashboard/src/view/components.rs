@@ -113,8 +113,7 @@ pub fn clock(at: Timestamp) -> Html {
 
 pub fn stack_link(stack: &str) -> Html {
     // A label may have any text, and a space is a plus only in a query.
-    let name =
-        url::form_urlencoded::byte_serialize(stack.as_bytes()).into_iter().collect::<String>().replace('+', "%20");
+    let name = url::form_urlencoded::byte_serialize(stack.as_bytes()).collect::<String>().replace('+', "%20");
     html! { a href={ "/stacks/" (name) } { (stack) } }
 }
 

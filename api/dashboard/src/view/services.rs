@@ -67,7 +67,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview) -> Html {
         &html! {
             tr #(id) data-look=(if needs_attention(service) { "bad" } else { "" }) {
                 th scope="row" { a href={ "/services/" (service.name()) } { (service.short_name()) } }
-                td { b.count.(class(cx.condition(service))) { (counts(service)) } " " (hexagons(overview, &service.slot_tasks().into_iter().collect::<Vec<_>>())) (progress(service)) }
+                td { b.count.(class(cx.condition(service))) { (counts(service)) } " " (hexagons(overview, &service.slot_tasks().collect::<Vec<_>>())) (progress(service)) }
                 td { code { (service.image()) } }
                 td { (ports(overview, service)) }
                 td { (when(service.service.meta.updated_at)) }

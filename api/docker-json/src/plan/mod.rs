@@ -284,7 +284,7 @@ impl Shown<'_> {
             let StepParts { action, kind: "service", name, fields } = parts(step) else { return None };
             let name = name.strip_prefix(&self.0.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
             let fields = said(&fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
-            let fields: Vec<_> = fields.map(|field| word(field, is_of_pod(step))).into_iter().collect();
+            let fields: Vec<_> = fields.map(|field| word(field, is_of_pod(step))).collect();
             Some(match (action, &fields[..]) {
                 ("create", _) => format!("+{name}"),
                 ("remove", _) => format!("-{name}"),

@@ -20,7 +20,7 @@ pub fn changes(old: &AppliedPods, new: &AppliedPods) -> Vec<Field> {
     if old.policies != new.policies {
         let shown = |pods: &AppliedPods, other: &AppliedPods| {
             let own = pods.policies.iter().filter(|policy| !other.policies.contains(policy));
-            let own: Vec<_> = own.map(|policy| format!("one for {}", selected(&policy.pods))).into_iter().collect();
+            let own: Vec<_> = own.map(|policy| format!("one for {}", selected(&policy.pods))).collect();
             (!own.is_empty()).then(|| json!(own.join(", ")))
         };
         fields.push(Field { path: vec!["NetworkPolicy".to_owned()], old: shown(old, new), new: shown(new, old) });

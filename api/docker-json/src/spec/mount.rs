@@ -40,19 +40,15 @@ fn read_bind_options(options: json::BindOptions, read_only: bool) -> Result<Bind
     if !propagation.is_empty() && !PROPAGATIONS.contains(&propagation.as_str()) {
         return Err(RequestError::invalid_argument(format!("invalid MountPropagation: \"{propagation}\"")));
     }
-    let depends = read_only_non_recursive || read_only_force_recursive;
-    if (read_only_non_recursive && read_only_force_recursive) || (depends && (!read_only || non_recursive)) {
-        let text = "invalid mount config for type \"bind\": ReadOnlyNonRecursive and ReadOnlyForceRecursive are for \
-                    read-only mounts with those below them, one of the two at a time";
-        return Err(RequestError::bad_request(text));
-    }
-    Ok(BindOptions {
+    let options = BindOptions {
         propagation,
         non_recursive,
         create_mountpoint,
         read_only_non_recursive,
         read_only_force_recursive,
-    })
+    };
+    super::validate::bind_options(&options, read_only)?;
+    Ok(options)
 }
 
 fn read_volume_options(options: json::VolumeOptions) -> VolumeOptions {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::model::container::{ContainerSpec, Mount, MountKind};
+use skep_proto::model::container::{BindOptions, ContainerSpec, Mount, MountKind};
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PublishMode, ServiceMode, ServiceSpec};
 use skep_proto::model::task::{Limits, Reservations, TaskSpec};
 use skep_proto::reference;
@@ -27,6 +27,30 @@ pub fn service(spec: &ServiceSpec) -> Result<(), RequestError> {
     let job = matches!(spec.mode, ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob);
     if job && (spec.update.is_some() || spec.rollback.is_some()) {
         return Err(RequestError::invalid_argument("Jobs may not have an update config"));
+    }
+    Ok(())
+}
+
+/// # Errors
+/// 400 with Docker's message, if the options do not fit a mount that is `read_only` or not.
+pub fn bind_options(options: &BindOptions, read_only: bool) -> Result<(), RequestError> {
+    let has_both = options.read_only_non_recursive && options.read_only_force_recursive;
+    let has_one = options.read_only_non_recursive || options.read_only_force_recursive;
+    if has_both || (has_one && (!read_only || options.non_recursive)) {
+        let text = "invalid mount config for type \"bind\": ReadOnlyNonRecursive and ReadOnlyForceRecursive are for \
+                    read-only mounts with those below them, one of the two at a time";
+        return Err(RequestError::bad_request(text));
+    }
+    Ok(())
+}
+
+/// # Errors
+/// 400, if swap is limited and memory is not.
+pub fn swap(bytes: Option<i64>, limits: Option<&Limits>) -> Result<(), RequestError> {
+    let has_memory_limit = limits.is_some_and(|limits| limits.memory > 0);
+    if bytes.is_some_and(|bytes| bytes >= 0) && !has_memory_limit {
+        let text = "memory swap provided, but no memory-limit was set: add --limit-memory";
+        return Err(RequestError::invalid_argument(text));
     }
     Ok(())
 }

@@ -90,7 +90,9 @@ fn other_crates() -> Vec<(String, syn::File)> {
     let apis = std::fs::read_dir(Path::new(HERE).join("..")).unwrap().map(|entry| entry.unwrap().path());
     let mut crates: Vec<_> = apis.filter(|path| !path.ends_with("docker")).collect();
     crates.sort();
-    crates.extend(["../../manager/observe", "../../manager/stacks", "../../daemon"].map(|path| Path::new(HERE).join(path)));
+    crates.extend(
+        ["../../manager/observe", "../../manager/stacks", "../../daemon"].map(|path| Path::new(HERE).join(path)),
+    );
     crates.iter().map(|path| path.join("src")).filter(|path| path.is_dir()).flat_map(|path| read(&path)).collect()
 }
 

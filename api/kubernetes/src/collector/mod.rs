@@ -151,7 +151,7 @@ impl Graph<'_> {
         let is_released = has(Owner::Orphaning) && !owners::is_revision(document);
         if has(Owner::Present) || has(Owner::Computed) || is_released {
             let gone = owners.iter().filter(|(_, owner)| !matches!(owner, Owner::Present | Owner::Computed));
-            let gone: Vec<_> = gone.map(|(reference, _)| &reference.uid).into_iter().collect();
+            let gone: Vec<_> = gone.map(|(reference, _)| &reference.uid).collect();
             return (!gone.is_empty())
                 .then(|| owners::rewrite(document, |owner| !gone.iter().any(|uid| owner["uid"] == **uid)))?;
         }

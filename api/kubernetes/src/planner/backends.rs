@@ -54,8 +54,7 @@ impl Inputs<'_> {
                 }
                 earlier.entry(task.spec_version).or_insert_with(|| {
                     let pod = Pod::of(&self.world.shape_of(&task));
-                    let ports: Vec<_> =
-                        pod.ports().filter(|port| !port.name.is_empty()).map(NamedPort::from).into_iter().collect();
+                    let ports: Vec<_> = pod.ports().filter(|port| !port.name.is_empty()).map(NamedPort::from).collect();
                     // They are unknown once its revision is deleted.
                     let ports = if ports.is_empty() { workload.ports.clone() } else { ports };
                     let has_host_relay = task.spec.has_host_relay();
@@ -188,7 +187,7 @@ fn leads_to_owners(service: &KubeService, frontend: &Frontend, workloads: &[Work
         .frontends
         .iter()
         .filter(|other| (&other.listener, other.protocol) == (&frontend.listener, frontend.protocol));
-    let owners: BTreeSet<_> = same.map(|one| &one.owner).into_iter().collect();
+    let owners: BTreeSet<_> = same.map(|one| &one.owner).collect();
     // The gateway holds the requests for a list that is empty, until it has a backend.
     workloads.iter().any(|one| one.service == frontend.owner)
         && !service.publishes_unready

@@ -48,7 +48,7 @@ impl Files {
             let mut labels = file.labels.clone();
             labels.insert(CONTENT_LABEL.to_owned(), tag);
             if content.is_empty() {
-                labels.push((EMPTY_LABEL.to_owned(), "true".to_owned()));
+                labels.insert(EMPTY_LABEL.to_owned(), "true".to_owned());
             }
             let annotations = Annotations { name, labels };
             let templating =

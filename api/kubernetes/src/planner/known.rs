@@ -20,8 +20,7 @@ impl Inputs<'_> {
         let services: BTreeMap<_, _> =
             self.services.iter().filter_map(|(service, origin)| Some((origin.document?, service))).collect();
         let orphans = self.services.iter().filter(|(_, origin)| origin.is_orphan);
-        let orphans: BTreeMap<_, _> =
-            orphans.map(|(service, origin)| ((origin.kind, &origin.name), service)).into_iter().collect();
+        let orphans: BTreeMap<_, _> = orphans.map(|(service, origin)| ((origin.kind, &origin.name), service)).collect();
         let models = manifests.iter().filter_map(|(document, manifest)| {
             let own = document.and_then(|document| services.get(&document.id));
             let service = own.or_else(|| orphans.get(&(manifest.kind.kind, &manifest.name)))?;

@@ -22,7 +22,7 @@ impl Plan {
     pub(super) fn problems(&mut self, inputs: &Inputs<'_>, read: &Read) -> BTreeSet<usize> {
         let problems = by_object(read.problems.iter());
         let awaited = awaited_by_object(read);
-        let mut at_fault: BTreeSet<_> = problems.keys().copied().into_iter().collect();
+        let mut at_fault: BTreeSet<_> = problems.keys().copied().collect();
         for (position, (document, manifest)) in inputs.manifests.iter().enumerate() {
             let own = problems.get(&position);
             if manifest.is("HorizontalPodAutoscaler") {

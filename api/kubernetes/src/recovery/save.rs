@@ -84,7 +84,6 @@ fn add_shared(world: &World, namespace: &str, all: &mut Objects) {
                 paths.contains(path)
                     || (kind_of(document) == DEFINITION && groups.contains(text(&object["spec"]["group"])))
             })
-            .into_iter()
             .collect();
         if needed.is_empty() {
             return;

@@ -23,11 +23,7 @@ pub fn index(custom: &[Kind]) -> Value {
             // kubectl keeps a document as long as its hash is the same.
             let definitions =
                 of_version(custom, group, version).into_iter().filter_map(|kind| Some(kind.custom()?.definition()));
-            let sources = definitions
-                .map(|one| format!("{}.{}", one.id, one.generation))
-                .into_iter()
-                .collect::<Vec<_>>()
-                .concat();
+            let sources = definitions.map(|one| format!("{}.{}", one.id, one.generation)).collect::<Vec<_>>().concat();
             let hash = hex::encode(&Sha256::digest(sources + env!("CARGO_PKG_VERSION"))[..8]);
             let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
             let url = format!("/openapi/v3/{path}?hash={hash}");

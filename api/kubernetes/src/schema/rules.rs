@@ -94,7 +94,7 @@ impl Causes {
     }
 
     pub fn unsupported(&mut self, path: impl Display, value: &Value, supported: impl Iterator<Item = Value>) {
-        let supported = supported.map(|one| one.to_string()).into_iter().collect::<Vec<_>>().join(", ");
+        let supported = supported.map(|one| one.to_string()).collect::<Vec<_>>().join(", ");
         self.add(path, format_args!("Unsupported value: {}: supported values: {supported}", brief(value)));
     }
 }

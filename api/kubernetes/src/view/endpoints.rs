@@ -100,7 +100,7 @@ impl World {
 
     fn computed_slices(&self, namespace: Option<&str>) -> Vec<(Value, Vec<Slice>)> {
         let services = self.services(namespace).into_iter().map(|service| (ServiceSpec::of(&service), service));
-        let services: Vec<_> = services.filter(|(spec, _)| spec.selects_pods()).into_iter().collect();
+        let services: Vec<_> = services.filter(|(spec, _)| spec.selects_pods()).collect();
         let pods = if services.is_empty() { Vec::new() } else { self.typed_pods(namespace) };
         let of_pods = services.into_iter().map(|(spec, service)| {
             let (namespace, name) = key(&service);

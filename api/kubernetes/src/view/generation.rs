@@ -30,7 +30,7 @@ impl World {
         for document in records.into_iter().chain(self.documents(known("PersistentVolumeClaim"), Some(namespace))) {
             let generation = self.generation(namespace, document.name())?;
             if generation > 1 {
-                later.push((document.name().to_owned(), generation));
+                later.insert(document.name().to_owned(), generation);
             }
         }
         Ok(later)

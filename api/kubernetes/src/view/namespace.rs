@@ -56,7 +56,7 @@ impl World {
             let finalizer = Metadata::of(&document).finalizers.into_iter().next()?;
             Some(format!("{}/{} has the finalizer {finalizer}", document.resource(), document.name()))
         });
-        let waiting: Vec<_> = waiting.take(MAX_NAMED).into_iter().collect();
+        let waiting: Vec<_> = waiting.take(MAX_NAMED).collect();
         let (status, reason) =
             if waiting.is_empty() { ("False", "ContentHasNoFinalizers") } else { ("True", "SomeFinalizersRemain") };
         json!({"type": "NamespaceFinalizersRemaining", "status": status, "reason": reason, "message": waiting.join(", "),

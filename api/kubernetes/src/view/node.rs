@@ -75,7 +75,6 @@ fn show(node: &Node) -> Value {
     let mut spec = json!({});
     let mut taints: Vec<_> = placement::taints(node)
         .map(|taint| json!({"key": taint.key, "value": taint.value, "effect": taint.effect}))
-        .into_iter()
         .collect();
     if node.spec.availability != Availability::Active {
         spec["unschedulable"] = json!(true);

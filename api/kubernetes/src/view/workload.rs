@@ -118,7 +118,7 @@ impl World {
         }
         if object["spec"]["strategy"]["type"] == "Recreate" && counts.updated < counts.live {
             // The new pods are prepared, but none starts before the old ones have ended.
-            counts.live = counts.live - counts.updated;
+            counts.live -= counts.updated;
             counts.updated = 0;
         }
         let older =

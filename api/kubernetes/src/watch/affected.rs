@@ -151,7 +151,7 @@ impl Affected {
                 _ => kind.kind == "Event" && document.is_own(),
             };
             if is_read {
-                self.namespaces.push(namespace);
+                self.namespaces.insert(namespace);
             }
             return;
         };

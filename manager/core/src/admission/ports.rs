@@ -129,8 +129,7 @@ pub fn added<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Vec<&'a Po
 pub fn release_dropped(endpoint: &mut Endpoint, spec: &ServiceSpec) {
     let key =
         |port: &PortConfig, number: Option<u16>| (port.protocol, number.ok_or(port.target), port.mode, port.address);
-    let asked: BTreeSet<_> =
-        spec.ports().map(|port| key(port, port.published.filter(|n| *n != 0))).into_iter().collect();
+    let asked: BTreeSet<_> = spec.ports().map(|port| key(port, port.published.filter(|n| *n != 0))).collect();
     endpoint.ports.retain(|port| {
         let was_chosen = port.published.is_none_or(|number| crate::allocator::DYNAMIC_PORTS.contains(&number));
         asked.contains(&key(port, port.published)) || (was_chosen && asked.contains(&key(port, None)))

@@ -71,7 +71,7 @@ pub fn release(
         can_undo: proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment,
         ..Release::default()
     };
-    let mut replaced: BTreeMap<_, _> = takeover.replaced().map(|one| (one.key(), one)).into_iter().collect();
+    let mut replaced: BTreeMap<_, _> = takeover.replaced().map(|one| (one.key(), one)).collect();
     let mut removed = Vec::new();
     for step in &plan.steps {
         replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
@@ -156,7 +156,7 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     specs.extend(plan.written());
     let dependencies = specs.values().flat_map(|spec| spec.dependencies());
     let awaited = dependencies.filter(|one| one.condition != Condition::Started);
-    let awaited: BTreeSet<_> = awaited.map(|one| &one.service).into_iter().collect();
+    let awaited: BTreeSet<_> = awaited.map(|one| &one.service).collect();
     let running: BTreeSet<_> = replaced
         .iter()
         .filter_map(|one| match &one.earlier {

@@ -169,7 +169,7 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
         let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
         same.is_some() && plan.drift.is_empty() && matches!(update, Some(UpdateState::Updating | UpdateState::Paused))
     };
-    let written: BTreeSet<_> = plan.written().map(|(name, _)| name).into_iter().collect();
+    let written: BTreeSet<_> = plan.written().map(|(name, _)| name).collect();
     // A task in the network namespace of another one is replaced with it.
     let joins_written =
         |spec: &ServiceSpec| spec.task.shared_network().is_some_and(|owner| written.contains(&owner.to_owned()));
@@ -211,7 +211,7 @@ fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>
     }
     content.labels.insert(FILE_LABEL.to_owned(), proposal.wanted.files[position].key.clone());
     if content.data.0.is_empty() {
-        content.labels.push((EMPTY_LABEL.to_owned(), "true".to_owned()));
+        content.labels.insert(EMPTY_LABEL.to_owned(), "true".to_owned());
     }
     Ok(Object::File(kind, content))
 }

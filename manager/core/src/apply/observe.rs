@@ -90,7 +90,7 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
     }
     let spec = with_network_names(&found.spec, state);
     if has_stopped(state, found) {
-        observed.stopped.push(name.clone());
+        observed.stopped.insert(name.clone());
     }
     let lacks_folder =
         |task: &skep_proto::model::Task| matches!(task.status.reason, Some(Reason::BindSourceMissing { .. }));

@@ -31,7 +31,7 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
     let mut again = Vec::new();
     let stack = state.stack(&wanted.name).unwrap_or_default();
     let all = specs(wanted);
-    let run_once: BTreeSet<_> = one_offs(&all).map(|spec| &spec.annotations.name).into_iter().collect();
+    let run_once: BTreeSet<_> = one_offs(&all).map(|spec| &spec.annotations.name).collect();
     for (name, seen) in observed.services.iter().filter(|(name, _)| wanted.services.contains_key(*name)) {
         let Some(service) = state.service_named(name) else { continue };
         let step_has_failed = service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run.has_failed);
@@ -105,7 +105,7 @@ pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
 /// Returns the wanted specs with the restart policy that each gets in the cluster. In `wanted`, a service without a
 /// `restart` key still has Swarm's default policy.
 fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
-    let mut specs: Vec<_> = wanted.services.values().cloned().into_iter().collect();
+    let mut specs: Vec<_> = wanted.services.values().cloned().collect();
     for spec in specs.iter_mut().filter(|spec| !spec.is_exposed()) {
         if wanted.directives.life_cycles.get(&spec.annotations.name) == Some(&LifeCycle::ComposeDefault) {
             spec.task.restart.get_or_insert_default().condition = RestartCondition::None;

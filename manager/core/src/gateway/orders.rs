@@ -51,7 +51,7 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
         id: service.id,
         name: service.spec.annotations.name.clone(),
         labels: service.spec.route_labels().into_iter().chain(stack).collect(),
-        secrets: route::secrets(all).into_iter().collect::<BTreeSet<_>>().into_iter().filter_map(content).collect(),
+        secrets: route::secrets(all).collect::<BTreeSet<_>>().into_iter().filter_map(content).collect(),
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
         earlier_ports: earlier_ports(service),

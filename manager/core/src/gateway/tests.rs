@@ -21,7 +21,7 @@ impl World {
     fn add_site(&mut self, name: &str, route: &str) -> ServiceId {
         self.add_service(name, ServiceMode::Replicated { replicas: 1 }, |spec| {
             if !route.is_empty() {
-                spec.annotations.labels.push(("skep.route".into(), route.into()));
+                spec.annotations.labels.insert("skep.route".into(), route.into());
             }
         })
     }
@@ -172,7 +172,7 @@ fn only_chosen_nodes_get_routes_and_keys() {
     let runs = |world: &World| {
         let state = world.view();
         let running = state.nodes().values().filter(|node| orders::settings(&state, node).is_some());
-        running.map(|node| node.description.hostname.clone()).into_iter().collect::<Vec<_>>()
+        running.map(|node| node.description.hostname.clone()).collect::<Vec<_>>()
     };
     assert!(runs(&world).is_empty(), "there is no route");
     world.add_site("shop", HOST);

@@ -24,7 +24,7 @@ pub(super) fn awaited<'a>(state: &'a State, spec: &ServiceSpec, has_run: bool) -
     let has_steps_left = |other: &Service| {
         other.clearance.is_some_and(|own| own.pre_deploy.is_some()) && !other.spec.task.pre_deploy.is_empty()
     };
-    let first: Vec<_> = others_of_stack(state, spec, has_steps_left).into_iter().collect();
+    let first: Vec<_> = others_of_stack(state, spec, has_steps_left).collect();
     let found =
         first.iter().copied().find(|other| has_same_code(&other.spec, spec) || (has_run && !spec.task.holds_data()))?;
     let applies = spec.dialect() == Dialect::Compose;

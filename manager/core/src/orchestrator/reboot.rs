@@ -145,7 +145,7 @@ fn restart(input: &Input<'_>, slot: &Slot<'_>, reboot: &Reboot, has_moved: bool,
 fn repeat_steps(input: &Input<'_>, reboot: &Reboot) -> Option<Change> {
     let Input { state, service, .. } = *input;
     let is_step = |row: &&TaskRow| row.is_step() && pre_deploy::without_step(row.spec_version) == service.spec_version;
-    let steps: Vec<_> = rows(state, service).filter(is_step).into_iter().collect();
+    let steps: Vec<_> = rows(state, service).filter(is_step).collect();
     let is_due = service.clearance?.pre_deploy.is_none_or(|run| !run.has_failed && run != PreDeployRun::default())
         && steps.iter().all(|row| row.created_index <= reboot.index)
         && steps.iter().any(|row| {

@@ -203,9 +203,9 @@ fn removal_order_with_data(
         let user = VolumeUser { service: service.spec.annotations.name.clone(), slot };
         let volumes = mounts::of_slot(&service.spec.task, service, slot);
         let records = volumes.iter().flat_map(|volume| state.volumes_named(&volume.name));
-        records.filter(|record| record.users.contains(&user)).map(|record| record.id).into_iter().collect::<Vec<_>>()
+        records.filter(|record| record.users.contains(&user)).map(|record| record.id).collect::<Vec<_>>()
     };
-    let mut slots: Vec<_> = judged.keys().map(|number| (copies(*number), *number)).into_iter().collect();
+    let mut slots: Vec<_> = judged.keys().map(|number| (copies(*number), *number)).collect();
     let differ = slots.iter().any(|(copies, _)| *copies != slots[0].0);
     slots.sort_by_key(|(copies, number)| (!copies.is_empty(), Reverse(*number)));
     differ.then(|| slots.into_iter().take(count).map(|(_, number)| number).collect())

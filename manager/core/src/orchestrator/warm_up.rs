@@ -39,7 +39,7 @@ pub fn excuses_crash(state: &State, service: &Service, at: Timestamp) -> bool {
 fn last_release(state: &State, service: &Service) -> Option<Release> {
     let stack = service.spec.annotations.labels.get(STACK_LABEL)?;
     let prefix = Kind::Release.path(stack, "");
-    let all: Vec<_> = state.documents().named_with_prefix(&prefix).into_iter().collect();
+    let all: Vec<_> = state.documents().named_with_prefix(&prefix).collect();
     let mut newest_first = all.into_iter().rev().filter_map(|document| document.read::<Release>().ok());
     newest_first.find(|release| release.services.contains_key(&service.spec.annotations.name))
 }

@@ -62,7 +62,7 @@ fn is_member(service: &Service) -> bool {
 
 impl<'a> Distance<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
-        let namespaces: Vec<_> = pods::namespaces(state).into_iter().collect();
+        let namespaces: Vec<_> = pods::namespaces(state).collect();
         let mut workloads = BTreeMap::new();
         for (outer, namespace) in namespaces.iter().enumerate() {
             for (inner, workload) in namespace.workloads.iter().enumerate() {
@@ -215,8 +215,7 @@ pub fn crowded(state: &State) -> Vec<CrowdedMember> {
         }
         let siblings = distance.avoided_by(pod).siblings;
         let beside = *siblings.get(&node)?;
-        let free: Vec<_> =
-            state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)).into_iter().collect();
+        let free: Vec<_> = state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)).collect();
         let free = targets.get_or_insert_with(|| Targets::new(state, state.now())).best(&free, &[pod.service]).ok()?;
         named.extend([pod.service, beside.service]);
         Some(CrowdedMember {

@@ -100,7 +100,7 @@ pub(super) fn advance(
                 return removals;
             }
             let waiting = replaced.iter().filter(|old| one.hands_back(old));
-            let waiting: Vec<_> = waiting.map(|old| old.name.clone()).into_iter().collect();
+            let waiting: Vec<_> = waiting.map(|old| old.name.clone()).collect();
             let (steps, done) = restores(state, one, &replaced, undo);
             // A refused step or a container can delay the end of the undo for minutes. What a user does to the other objects
             // in that time must stay.

@@ -29,7 +29,7 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &[Replaced], c
     let mut undo = Undo::default();
     let earlier: BTreeMap<_, _> = replaced.iter().filter_map(|one| Some((&one.name, one.service()?))).collect();
     let was_running = replaced.iter().filter(|one| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
-    let was_running: BTreeSet<_> = was_running.map(|one| &one.name).into_iter().collect();
+    let was_running: BTreeSet<_> = was_running.map(|one| &one.name).collect();
     let containers: Vec<_> = replaced.iter().filter_map(|one| one.container()).collect();
     let mut services = state.services();
     services.retain(|service| service.spec.annotations.is_of(one.stack()));
@@ -141,8 +141,7 @@ fn is_running_one_off(member: &Member) -> bool {
 pub(super) fn closed_routes(state: &View, replaced: &[Replaced], undo: &Undo) -> BTreeSet<String> {
     let removed: Vec<_> = undo.removed.iter().filter_map(|name| state.service_named(name)).collect();
     let routes = removed.iter().flat_map(|service| service.spec.routes());
-    let mut closed: BTreeSet<_> =
-        routes.filter(|route| route.has_guard()).map(route::Route::address).into_iter().collect();
+    let mut closed: BTreeSet<_> = routes.filter(|route| route.has_guard()).map(route::Route::address).collect();
     let restored = replaced.iter().filter(|old| undo.restored.contains(&old.name));
     for served in restored.filter_map(|old| old.service()).flat_map(ServiceSpec::routes) {
         closed.remove(&served.address());

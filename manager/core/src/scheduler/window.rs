@@ -48,7 +48,7 @@ impl Window {
             reached == Some(TaskState::Assigned)
         });
         if accepted > 0 {
-            self.accepted.push((accepted, now));
+            self.accepted.push_back((accepted, now));
         }
         self.accepted.retain(|(_, at)| now.since(*at) < TARGET_DELAY);
         let size = MIN_SIZE.max(self.accepted.iter().map(|(count, _)| count).sum());

@@ -94,10 +94,10 @@ impl Runs {
         while let Some((start, end)) = self.last_within(first, last) {
             self.0.remove(&start);
             if start < first {
-                self.0.push((start, first - 1));
+                self.0.insert(start, first - 1);
             }
             if last < end {
-                self.0.push((last + 1, end));
+                self.0.insert(last + 1, end);
             }
         }
     }

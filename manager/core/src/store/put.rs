@@ -272,7 +272,6 @@ impl State {
         let ends: Vec<_> = rows
             .filter(|row| row.spec_version == job.iteration() && row.has_completed())
             .map(|row| row.status_ms)
-            .into_iter()
             .collect();
         (ends.len() as u64 >= total_completions).then(|| ends.into_iter().max().map(Timestamp))?
     }

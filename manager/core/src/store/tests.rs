@@ -341,10 +341,10 @@ fn any_change(world: &World, dice: &[u32; 4]) -> Change {
     match (kind % 10, row) {
         (0..=2, _) | (_, None) => {
             let mut created = create(world, service.1.id, (u128::from(a) << 32) | u128::from(c), 1 + c % 4);
-            if let Change::CreateTask { restarts, .. } = &mut created {
-                if b % 3 == 0 {
-                    restarts.push(1);
-                }
+            if let Change::CreateTask { restarts, .. } = &mut created
+                && b % 3 == 0
+            {
+                restarts.push(1);
             }
             created
         }
@@ -419,7 +419,7 @@ proptest! {
         if let Some((state, from)) = restored {
             let state = replay(state, &world.log[from..]);
             prop_assert_eq!(state.digest(), world.view().digest());
-            prop_assert_eq!(state.tasks().into_iter().collect::<Vec<_>>(), world.view().tasks().into_iter().collect::<Vec<_>>());
+            prop_assert_eq!(state.tasks().collect::<Vec<_>>(), world.view().tasks().collect::<Vec<_>>());
         }
     }
 }

@@ -119,7 +119,7 @@ impl<'a> VolumeGroup<'a> {
                     .filter(|other| other.owner == first.owner && other.gathered_with() == Some(stack));
                 records.extend(others.filter(|other| known.insert(other.name().to_owned())).map(|other| &**other));
             }
-            let names = users(state, record).flat_map(|user| user.volumes().into_iter().collect::<Vec<_>>());
+            let names = users(state, record).flat_map(|user| user.volumes().collect::<Vec<_>>());
             let new = names.filter(|name| known.insert(name.clone()));
             records.extend(new.filter_map(|name| state.volume_on(&name, first.owner)).map(|record| &**record));
         }

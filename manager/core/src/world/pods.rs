@@ -35,7 +35,7 @@ impl World {
         self.add_node(name, |node| {
             node.description.cluster_version = CLUSTER_VERSION;
             if !zone.is_empty() {
-                node.spec.annotations.labels.push(("zone".into(), zone.into()));
+                node.spec.annotations.labels.insert("zone".into(), zone.into());
             }
         })
     }

@@ -84,7 +84,7 @@ impl StoredState {
         let mut state = Self { nodes, ..Self::default() };
         for task in before {
             if !task.has_ended {
-                state.alive.push(task.id.clone());
+                state.alive.insert(task.id.clone());
             }
             if after.remove(&task.id) == Some(true) && task.is_ready {
                 state.ready.entry(task.service.clone()).or_default().push(task);

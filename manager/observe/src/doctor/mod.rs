@@ -138,7 +138,7 @@ async fn current_findings(
 /// would blame the new ones. A finding says what to do.
 fn take_former(nodes: &mut Vec<NodeStatus>) -> HashSet<String> {
     let ready = nodes.iter().filter(|status| status.node.state == NodeState::Ready);
-    let ready: HashSet<String> = ready.map(|status| status.node.description.hostname.clone()).into_iter().collect();
+    let ready: HashSet<String> = ready.map(|status| status.node.description.hostname.clone()).collect();
     let is_former = |NodeStatus { node, .. }: &mut NodeStatus| {
         node.state == NodeState::Down && ready.contains(&node.description.hostname)
     };
@@ -228,7 +228,7 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
     let canaries = services.iter().filter_map(|service| Some((service.id, service.canary?.stable)));
     let stable: BTreeMap<_, _> = canaries.into_iter().collect();
     let down = control.state().nodes().into_iter().filter(|node| node.state == NodeState::Down);
-    let down: HashSet<NodeId> = down.map(|node| node.id).into_iter().collect();
+    let down: HashSet<NodeId> = down.map(|node| node.id).collect();
     let stored = |view: &skep_backend::control::TaskView| {
         // Only the gateway sends requests to a canary.
         let stable = view.task.service.and_then(|id| stable.get(&id));

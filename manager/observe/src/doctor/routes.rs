@@ -11,7 +11,7 @@ use crate::overview::Overview;
 pub(super) async fn find(backend: &Backend, state: &dyn ClusterState, overview: &Overview) -> Vec<Finding> {
     // The old tasks of an update may listen on another port.
     let settled = overview.services.iter().filter(|one| !one.is_updating() && !one.is_paused());
-    let settled: Vec<_> = settled.map(|one| one.service.clone()).into_iter().collect();
+    let settled: Vec<_> = settled.map(|one| one.service.clone()).collect();
     let dead = dead_routes(backend, state, settled).await;
     dead.into_iter().map(|(service, route)| finding(service, route)).map(Finding::printable).collect()
 }

@@ -224,7 +224,7 @@ fn longest_interval(times: &Times) -> Option<Duration> {
         let of_week = has(times.weekdays, number % 7);
         has(times.months, *month) && if times.either_day { of_month || of_week } else { of_month && of_week }
     });
-    let days: Vec<_> = due.map(|(number, _)| number).into_iter().collect();
+    let days: Vec<_> = due.map(|(number, _)| number).collect();
     let longest = |all: &[u64]| all.array_windows().map(|[one, next]| next - one).max();
     let overnight = longest(&days)? * 24 * 60 + minutes.first()? - minutes.last()?;
     Some(Duration::from_secs(60 * overnight.max(longest(&minutes).unwrap_or(0))))

@@ -90,7 +90,7 @@ fn one_copy(exposure: &Exposure) -> Option<Finding> {
     let place =
         |one: &Exposed| if one.node.is_empty() { one.name.clone() } else { format!("{} on {}", one.name, one.node) };
     let stack = &exposure.stack;
-    let lone: Vec<_> = lone.map(place).into_iter().collect();
+    let lone: Vec<_> = lone.map(place).collect();
     (!lone.is_empty()).then(|| Finding {
         problem: format!("The stack {stack} has data with one copy: {}", names(lone)),
         cause: "It is lost with its server.".into(),

@@ -39,7 +39,7 @@ fn current(overview: &Overview, problem: &NodeProblem) -> Option<NodeProblem> {
         return Some(problem.clone());
     }
     let peers = problem.peers.iter().filter_map(|id| overview.node_of(*id));
-    let peers: Vec<_> = peers.filter(|peer| peer.is_ready() && !peer.node.is_shutting_down()).into_iter().collect();
+    let peers: Vec<_> = peers.filter(|peer| peer.is_ready() && !peer.node.is_shutting_down()).collect();
     (!peers.is_empty())
         .then(|| NodeProblem { seen: format!("{} (to {})", problem.seen, list(&peers)), ..problem.clone() })
 }

@@ -59,7 +59,7 @@ fn finding<'a>(
     since: Timestamp,
 ) -> Option<Finding> {
     let is_open = |mistake: &Mistake<'_>| mistake.is_unsafe && mistake.is_about_guard();
-    let mut found: Vec<_> = found.take(MAX_REPORTED).into_iter().collect();
+    let mut found: Vec<_> = found.take(MAX_REPORTED).collect();
     found.sort_by_key(|mistake| !is_open(mistake));
     let (first, others) = found.split_first()?;
     let others = others.iter().map(|mistake| {

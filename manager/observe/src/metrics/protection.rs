@@ -18,8 +18,7 @@ pub(super) fn write(text: &mut Text, overview: &Overview) {
     let label = |name: &str| vec![("volume", name.to_owned())];
     let histories = records.iter().filter_map(|(name, record)| Some((label(name), record.backups.as_ref()?)));
     let is_used = |history: &BackupHistory| history.scheduled_since.0 > 0 || history.last.is_some();
-    let histories: Vec<_> =
-        histories.filter(|(_, history)| is_used(history) || history.failure.is_some()).into_iter().collect();
+    let histories: Vec<_> = histories.filter(|(_, history)| is_used(history) || history.failure.is_some()).collect();
     backups(text, "skep_volume_backup", &histories);
     let damaged = histories.iter().map(|(labels, history)| (labels.clone(), u64::from(!history.damage.is_empty())));
     gauge(text, "skep_volume_backup_verification_failed", "1 if the last verification has failed.", damaged);
@@ -27,8 +26,7 @@ pub(super) fn write(text: &mut Text, overview: &Overview) {
     backups(text, "skep_state_backup", &state.into_iter().collect::<Vec<_>>());
 
     let wanted = records.iter().map(|(name, record)| (label(name), record.protection().standbys, &record.standbys));
-    let wanted: Vec<_> =
-        wanted.filter(|(_, wanted, standbys)| *wanted > 0 || !standbys.is_empty()).into_iter().collect();
+    let wanted: Vec<_> = wanted.filter(|(_, wanted, standbys)| *wanted > 0 || !standbys.is_empty()).collect();
     let desired = wanted.iter().map(|(labels, wanted, _)| (labels.clone(), *wanted as u64));
     gauge(text, "skep_volume_desired_standbys", "Standby copies that the volume is to have.", desired);
     let ready = wanted.iter().map(|(labels, _, standbys)| {

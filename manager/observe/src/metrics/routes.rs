@@ -29,10 +29,8 @@ pub fn of_routes(routes: &[RouteStatus]) -> String {
     each(Kind::Counter, "skep_route_bytes_total", "Bytes of the bodies of responses.", |of| of.total.bytes);
     durations(&mut text, routes);
     let certificates = routes.iter().filter_map(|status| status.certificate.as_ref());
-    let ends: BTreeMap<_, _> = certificates
-        .map(|one| (vec![("host", one.host.clone())], one.expires.map_or(0, |at| at.0 / 1000)))
-        .into_iter()
-        .collect();
+    let ends: BTreeMap<_, _> =
+        certificates.map(|one| (vec![("host", one.host.clone())], one.expires.map_or(0, |at| at.0 / 1000))).collect();
     let help = "Unix time at which the host's certificate ends; 0 without one.";
     text.metric(Kind::Gauge, "skep_certificate_expiry_timestamp_seconds", help, ends);
     text.0

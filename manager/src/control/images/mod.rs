@@ -113,7 +113,7 @@ impl Inner {
         if !needs(&state, node, reference) && !expected().any(|image| image.reference == reference) {
             return Err(Status::permission_denied(format!("no task of this node has the image {reference}")));
         }
-        let found = images.find(&*parts.remote, &state, reference, (node, shares_pulls)).await;
+        let found = images.find(&*parts.remote, &state, reference, node, shares_pulls).await;
         let found = found.ok_or_else(|| Status::not_found(format!("no node has the image {reference}")))?;
         Ok((found, state))
     }

@@ -37,13 +37,8 @@ impl NeededImages {
 
     /// Those of `asked` that name a needed image, or a repository of a stack's service.
     pub fn among(&self, state: Arc<State>, mut asked: Vec<String>) -> Vec<String> {
-        let services = state
-            .services()
-            .values()
-            .filter(|service| !service.pending_delete)
-            .into_iter()
-            .collect::<Vec<_>>()
-            .into_iter();
+        let services =
+            state.services().values().filter(|service| !service.pending_delete).collect::<Vec<_>>().into_iter();
         let repositories: BTreeSet<_> = services.clone().flat_map(|service| repositories(&service.spec)).collect();
         let specs = services.flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]);
         let images: BTreeSet<_> = specs.flatten().flat_map(|spec| spec.task.images()).collect();

@@ -158,16 +158,16 @@ impl Directory {
         self.in_mesh.remove(&id);
         let was_common = self.common.remove(&id).is_some();
         if let Some(service) = self.view.service(id) {
-            for network in derive::networks_of(&service).into_iter().collect::<BTreeSet<_>>() {
+            for network in derive::networks_of(&service).collect::<BTreeSet<_>>() {
                 self.services_by_network.insert((network, id));
                 update.services_by_network.entry(network).or_default().push(id);
             }
             let is_in_mesh = derive::is_in_mesh(&service);
             if is_in_mesh {
-                self.in_mesh.push(id);
+                self.in_mesh.insert(id);
             }
             if is_in_mesh || Autoscale::of(&service.spec).is_some() {
-                self.common.push(id);
+                self.common.insert(id);
             }
         }
         if was_common || self.common.contains(&id) {
@@ -176,7 +176,7 @@ impl Directory {
     }
 
     fn update_stranded(&mut self, owner: Owner, unready: &Unready, update: &mut Update) {
-        let stranded: Vec<_> = self.stranded.range((owner, 0)..=(owner, u32::MAX)).copied().into_iter().collect();
+        let stranded: Vec<_> = self.stranded.range((owner, 0)..=(owner, u32::MAX)).copied().collect();
         let mut all = self.endpoints(owner).into_iter().flat_map(|all| all.by_handle.iter());
         let has_other = !stranded.is_empty()
             && all.any(|(handle, endpoint)| endpoint.view.serving && !self.stranded.contains(&(owner, *handle)));

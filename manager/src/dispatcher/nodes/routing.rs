@@ -131,7 +131,7 @@ impl Routing {
     /// The tasks must get no new connections.
     pub fn withdraw(&mut self, owner: Owner, tasks: Vec<TaskId>) {
         if !tasks.is_empty() {
-            self.withdraw_from(&self.subscribers(Topic::Endpoints(owner)).into_iter().collect::<Vec<_>>(), tasks);
+            self.withdraw_from(&self.subscribers(Topic::Endpoints(owner)).collect::<Vec<_>>(), tasks);
         }
     }
 
@@ -204,7 +204,7 @@ impl Routing {
     /// No other manager knows the routes of this ready node any longer.
     pub fn miss(&mut self, node: NodeId) {
         if !self.has(node) {
-            self.unknown.push(node);
+            self.unknown.insert(node);
         }
     }
 
@@ -255,7 +255,7 @@ impl Routing {
         for (_, step) in routes.steps.drain(..done) {
             routes.applied = Progress { serial: step.serial, index: step.index.max(routes.applied.index) };
         }
-        let left: Vec<_> = routes.leaving.extract_if(.., |_, set| *set <= routes.applied_sets).into_iter().collect();
+        let left: Vec<_> = routes.leaving.extract_if(.., |_, set| *set <= routes.applied_sets).collect();
         let done = routes.owed.partition_point(|serial| *serial < routes.applied.serial);
         let settled: Vec<_> = routes.owed.drain(..done).collect();
         left.into_iter().for_each(|(topic, _)| self.unsubscribe(node, topic));

@@ -72,7 +72,7 @@ impl SentData {
         for (task, needs) in self.used.values() {
             needed.extend(needs.documents.iter().cloned().map(Source::Document));
             if needs.identity {
-                needed.push(Source::Identity(*task));
+                needed.insert(Source::Identity(*task));
             }
         }
         let unused = self.sent.extract_if(.., |source, _| !needed.contains(source));

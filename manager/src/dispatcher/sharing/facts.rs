@@ -78,7 +78,7 @@ impl Facts {
 
     /// Removes the facts of [`Self::about`], and returns them.
     pub fn remove_about<T: Bounded>(&mut self, fact: impl Fn(T) -> Fact) -> Vec<Fact> {
-        let found: Vec<_> = self.about(fact).into_iter().collect();
+        let found: Vec<_> = self.about(fact).collect();
         found.iter().for_each(|fact| self.remove(*fact));
         found
     }

@@ -121,7 +121,7 @@ async fn nodes_that_fail_together_are_doubted_once_and_end_as_down_although_the_
     join_all(beats).await;
     assert_eq!([1, 2, 3].map(|id| w.state(id)), [NodeState::Down; 3]);
     let doubts = w.node_states().into_iter().filter(|(_, state)| *state == NodeState::Unknown);
-    assert_eq!(doubts.map(|(node, _)| node.0).into_iter().collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(doubts.map(|(node, _)| node.0).collect::<Vec<_>>(), [2, 3]);
 }
 
 #[tokio::test(start_paused = true)]

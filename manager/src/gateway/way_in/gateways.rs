@@ -41,7 +41,7 @@ struct History {
 pub fn candidates(state: &State) -> Vec<Candidate> {
     let allows_private = state.gateway().records.is_some_and(|records| records.private_addresses);
     let able = state.nodes().values().filter(|node| node.can_be_way_in() && orders::settings(state, node).is_some());
-    let mut all: Vec<_> = able.map(|node| candidate(node, allows_private)).into_iter().collect();
+    let mut all: Vec<_> = able.map(|node| candidate(node, allows_private)).collect();
     all.sort_by_key(|one| (one.is_down, one.published.as_ref().is_none_or(Vec::is_empty), one.node));
     all.truncate(MAX_PROBED);
     all
@@ -71,7 +71,7 @@ pub fn for_host(state: &State, host: &str, answering: BTreeSet<IpAddr>) -> BTree
     let homes = |service: &Service| {
         let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
         let nodes = rows.filter(|(_, row)| row.is_running()).filter_map(|(_, row)| state.nodes().lookup(row.node?));
-        nodes.filter(|node| node.state == NodeState::Ready).into_iter().collect::<Vec<_>>()
+        nodes.filter(|node| node.state == NodeState::Ready).collect::<Vec<_>>()
     };
     let services: Vec<_> = state.routes_of(host).into_iter().map(|(_, service)| homes(service)).collect();
     let can_serve = |gateway: &Node| {
@@ -112,7 +112,7 @@ impl Probes {
                 Err(error) => found.silent.extend([(one.node.to_string(), error.clone())]),
             }
             if one.published.is_none() {
-                found.unaddressed.push(one.node.to_string());
+                found.unaddressed.insert(one.node.to_string());
             }
         }
         found.answering = answering.iter().map(|one| one.node.to_string()).collect();
@@ -120,7 +120,7 @@ impl Probes {
             let of = |is_down: bool| {
                 let nodes = answering.iter().filter(|one| one.is_down == is_down);
                 let all = nodes.flat_map(|one| one.published.iter().flatten().copied());
-                all.filter(|address| address.is_ipv4() == is_ipv4).take(MAX_ADDRESSES).into_iter().collect::<Vec<_>>()
+                all.filter(|address| address.is_ipv4() == is_ipv4).take(MAX_ADDRESSES).collect::<Vec<_>>()
             };
             // A gateway without its daemon does not learn of new tasks, so it is only the last resort.
             let current = of(false);

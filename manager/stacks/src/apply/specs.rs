@@ -10,7 +10,6 @@ use skep_backend::apply::SpecRules;
 use skep_docker_json::RequestError;
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::validate;
-use skep_proto::model::container::Mount;
 use skep_proto::model::network::IpamConfig;
 use skep_proto::model::service::UpdateConfig;
 use skep_proto::model::stack::plan::Refusal;
@@ -38,7 +37,11 @@ fn invalid(kind: &str, name: &str, why: &dyn Display) -> Refusal {
 /// Checks a spec as `POST /services/create` does. Each container gets the credentials for its own image only.
 fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, RequestError> {
     let mut spec = as_from_client(spec);
-    spec.mounts().try_for_each(check_read_only)?;
+    for mount in spec.mounts() {
+        if let Some(options) = &mount.bind {
+            validate::bind_options(options, mount.read_only)?;
+        }
+    }
     check_containers(&spec.task)?;
     validate::service(&spec)?;
     let headers = request.credentials.get(&spec.annotations.name).into_iter().chain([&request.user_credentials]);
@@ -74,26 +77,9 @@ fn as_from_client(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-fn check_read_only(mount: &Mount) -> Result<(), RequestError> {
-    let Some(bind) = &mount.bind else { return Ok(()) };
-    let has_both = bind.read_only_non_recursive && bind.read_only_force_recursive;
-    let has_one = bind.read_only_non_recursive || bind.read_only_force_recursive;
-    if has_both || (has_one && (!mount.read_only || bind.non_recursive)) {
-        let text = "invalid mount config for type \"bind\": ReadOnlyNonRecursive and ReadOnlyForceRecursive are for \
-                    read-only mounts with those below them, one of the two at a time";
-        return Err(RequestError::bad_request(text));
-    }
-    Ok(())
-}
-
 fn check_containers(task: &TaskSpec) -> Result<(), RequestError> {
     let Some(first) = task.containers.first() else { return validate::image_reference("") };
-    let has_memory_limit = task.resources.limits.as_ref().is_some_and(|limits| limits.memory > 0);
-    if first.swap.is_some_and(|bytes| bytes >= 0) && !has_memory_limit {
-        let text = "memory swap provided, but no memory-limit was set: add --limit-memory";
-        return Err(RequestError::invalid_argument(text));
-    }
-    Ok(())
+    validate::swap(first.swap, task.resources.limits.as_ref())
 }
 
 /// Checks a spec as `POST /networks/create` does. One that replaces a bridge has passed no reader.
@@ -117,7 +103,11 @@ fn network(spec: &NetworkSpec) -> Result<NetworkSpec, RequestError> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use skep_docker_json::as_json::AsJson;
+    use skep_manifest::reader::Isolated;
+    use skep_manifest::{Input, Options};
 
     use super::*;
     use crate::testing::Cluster;
@@ -134,6 +124,30 @@ mod tests {
         assert_eq!(service(&spec, &request), ServiceSpec::from_json(spec.to_json()));
         let back = &request.wanted.networks["demo_back"];
         assert_eq!(network(back), NetworkSpec::from_json(back.to_json()));
+    }
+
+    #[test]
+    fn the_services_of_all_recorded_files_are_stored_as_the_docker_api_would_store_them() {
+        let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../manifest/src");
+        let mut compared = 0;
+        for file in ["compose", "kube"].iter().flat_map(|kind| samples.join(kind).join("testdata").read_dir().unwrap())
+        {
+            let path = file.unwrap().path();
+            if path.extension().is_none_or(|extension| extension != "yml") {
+                continue;
+            }
+            let text = std::fs::read_to_string(&path).unwrap();
+            let input = Input { name: "compose.yml".into(), text, directory: "/".into() };
+            let options = Options { stack: Some("demo".into()), env_files: Some(Vec::new()), ..Options::default() };
+            // Some samples need further files or variables.
+            let Ok(stack) = skep_manifest::read(&[input], &options, &Isolated) else { continue };
+            let request = Request::of(&stack, "test".into(), None);
+            for spec in request.wanted.services.values() {
+                assert_eq!(service(spec, &request), ServiceSpec::from_json(spec.to_json()), "{}", path.display());
+                compared += 1;
+            }
+        }
+        assert!(compared >= 20, "{compared}");
     }
 
     #[test]

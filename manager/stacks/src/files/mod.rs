@@ -139,7 +139,7 @@ async fn attach_with(
             attached.needs.extend(outcome.need.map(|need| (path.clone(), need)));
             attached.notes.extend(outcome.notes);
             if outcome.is_undecided {
-                attached.undecided.push(path.clone());
+                attached.undecided.insert(path.clone());
             }
             attached.warnings.extend(outcome.warnings.into_iter().chain(outcome.omission.clone()));
             attached.omissions.extend(outcome.omission);

@@ -356,7 +356,7 @@ async fn a_file_without_recorded_tracking_is_removed_if_git_had_it() {
         world.client.insert("./app", vec!["index.php", "install.php"]);
         world.apply(|request| request.accepted_losses = ["./app".into()].into()).await;
         if is_of_commit {
-            world.known.of_commits.push(listing(&world.client["./app"]).id().to_string());
+            world.known.of_commits.insert(listing(&world.client["./app"]).id().to_string());
         }
         world.history = history;
         _ = world.client.insert("./app", vec!["tracked"]);

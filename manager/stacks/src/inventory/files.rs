@@ -103,7 +103,7 @@ fn places(state: &dyn ClusterState, storage: &Storage) -> Result<Vec<(NodeId, Fi
         StorageKind::Volume(_) | StorageKind::Anonymous(_) => FileRoot::Volume,
     };
     let records = state.volumes().into_iter().filter(|record| storage.is_in(record.name()));
-    let mut places: Vec<_> = records.map(|record| (record.owner, root(record.name().to_owned()))).into_iter().collect();
+    let mut places: Vec<_> = records.map(|record| (record.owner, root(record.name().to_owned()))).collect();
     if places.is_empty() {
         for (node, names) in reported(state, storage) {
             places.extend(names.into_iter().map(|name| (node, root(name))));

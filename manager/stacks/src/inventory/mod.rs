@@ -50,7 +50,7 @@ pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackE
     let others = of_others(state, stack);
     let show = |storage: Storage| {
         let owners = records.iter().filter(|record| storage.is_in(record.name()));
-        let mut nodes: BTreeSet<_> = owners.map(|record| record.owner_name.clone()).into_iter().collect();
+        let mut nodes: BTreeSet<_> = owners.map(|record| record.owner_name.clone()).collect();
         if let StorageKind::NodePath { node, .. } = &storage.kind {
             nodes.extend(node.and_then(hostname));
         } else if nodes.is_empty() {

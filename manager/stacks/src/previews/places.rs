@@ -97,7 +97,7 @@ fn names(branch: &str) -> [String; 2] {
 /// Ends those that have reached their age.
 pub fn expire(previews: &mut Previews, now: Timestamp) {
     let expired = previews.stacks.iter().filter(|(_, preview)| previews.ends_at(preview) <= now);
-    for stack in expired.map(|(stack, _)| stack.clone()).into_iter().collect::<Vec<_>>() {
+    for stack in expired.map(|(stack, _)| stack.clone()).collect::<Vec<_>>() {
         previews.stacks.entry(stack).and_modify(|preview: &mut Preview| preview.is_ending = true);
     }
 }

@@ -125,7 +125,7 @@ fn limit_memory(wanted: &mut Wanted, total: u64, state: &dyn ClusterState) {
         |spec: &ServiceSpec| spec.task.resources.limits.as_ref().map(|limits| limits.memory).filter(|bytes| *bytes > 0);
     let untouched = wanted.directives.inactive.iter().filter_map(|name| limit(&state.service_named(name)?.spec));
     let mut left = untouched.fold(i64::try_from(total).unwrap_or(i64::MAX), i64::saturating_sub);
-    let mut specs: Vec<_> = wanted.services.values_mut().into_iter().collect();
+    let mut specs: Vec<_> = wanted.services.values_mut().collect();
     specs.sort_by_key(|spec| limit(spec).unwrap_or(i64::MAX));
     let count = i64::try_from(specs.len()).unwrap_or(i64::MAX);
     for (spec, sharing) in specs.into_iter().zip((1..=count).rev()) {

@@ -69,8 +69,8 @@ impl Run {
         let mut all = work.repositories().list(&access, &latest).await.map_err(failed)?.backups;
         let sequence = self.now().0.max(all.last().map_or(0, |last| last.sequence + 1));
         if let Some(blobs) = self.save_images(&mut point, &access.target, sequence).await? {
-            summary.size = summary.size + blobs.size;
-            summary.added = summary.added + blobs.added;
+            summary.size += blobs.size;
+            summary.added += blobs.added;
             summary.parts.insert(IMAGES.to_owned(), point.blobs.insert(blobs.id).clone());
         }
         // The backups of an empty start must not expire those of the data before it.
@@ -177,8 +177,8 @@ impl Run {
                 continue;
             };
             at = at.max(saved.at);
-            summary.size = summary.size + saved.size;
-            summary.added = summary.added + saved.added;
+            summary.size += saved.size;
+            summary.added += saved.added;
             summary.parts.insert(repository_of(&part.record), saved.id.clone());
             sources.insert(history.lineage);
             if !saved.warning.is_empty() && !warnings.contains(&saved.warning) {

@@ -153,7 +153,6 @@ impl Run {
             .keys()
             .filter(|image| !known.contains_key(*image))
             .map(|image| (image.clone(), Some(ImageCopies::default())))
-            .into_iter()
             .collect();
         if new.is_empty() { Ok(()) } else { images::record(&*self.control, &new).await }
     }

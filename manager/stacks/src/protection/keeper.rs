@@ -130,7 +130,7 @@ impl Keeper {
             && state.document(&restored_path()).is_none();
         let kinds: &[Kind] = if may_write { &[Kind::Stack, Kind::Namespace, Kind::Points] } else { &[Kind::Points] };
         let documents = kinds.iter().flat_map(|kind| state.documents(&kind.prefix()));
-        let mut stacks: BTreeSet<_> = documents.map(|document| document.namespace().to_owned()).into_iter().collect();
+        let mut stacks: BTreeSet<_> = documents.map(|document| document.namespace().to_owned()).collect();
         stacks.extend(state.documents(&format!("{}/", namespace::RESOURCE)).iter().map(|one| one.name().to_owned()));
         for stack in stacks {
             if let Err(error) = self.schedule_stack(control, state, &stack, may_write).await {

@@ -104,7 +104,7 @@ impl Point {
                     .for_each(|auth| credentials.insert(image, auth));
             }
             if !credentials.is_empty() {
-                point.credentials.push((name.clone(), credentials.header()));
+                point.credentials.insert(name.clone(), credentials.header());
             }
             let nodes = service
                 .spec
@@ -157,7 +157,7 @@ impl Point {
         let configs = state.configs();
         let mut names = BTreeMap::new();
         let mut files = Vec::<FileWanted>::new();
-        for (kind, name) in wanted.references().into_iter().collect::<BTreeSet<_>>() {
+        for (kind, name) in wanted.references().collect::<BTreeSet<_>>() {
             let found = match kind {
                 FileKind::Secret => secret(&name).map(|spec| (spec.annotations, spec.templating, spec.data.0)),
                 FileKind::Config => configs.iter().find(|config| config.spec.annotations.name == name).map(|config| {

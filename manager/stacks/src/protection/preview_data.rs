@@ -38,7 +38,7 @@ impl Run {
             })
             .await?;
         }
-        self.work()?.replace_parts(&nodes.keys().cloned().into_iter().collect::<Vec<_>>()).await?;
+        self.work()?.replace_parts(&nodes.keys().cloned().collect::<Vec<_>>()).await?;
         let records = self.until_replaced().await?;
         let parts = nodes.into_keys().map(|record| Part { name: record.clone(), record, ..Part::default() });
         { parts }.find_map(|part| restore::failure(&records, &part)).map_or(Ok(()), |why| Err(failed(why)))

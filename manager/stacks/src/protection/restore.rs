@@ -257,8 +257,7 @@ impl Run {
     pub(super) async fn until_replaced(&self) -> Result<Vec<Arc<ClusterVolume>>, StackError> {
         let busy = |state: &dyn ClusterState| {
             let recoveries = state.volumes().into_iter().filter_map(|record| record.recovery.clone());
-            let own: Vec<_> =
-                recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)).into_iter().collect();
+            let own: Vec<_> = recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)).collect();
             let mut nodes = own.iter().filter_map(|recovery| state.node(recovery.to?));
             let lost = nodes.find(|node| matches!(node.state, NodeState::Down | NodeState::Disconnected));
             (!own.is_empty(), lost.map(|node| node.description.hostname.clone()))
@@ -374,7 +373,7 @@ fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState)
         let mut users = running.filter(|service| part.is_mounted_by(&service.spec));
         if restore.paths.is_empty() {
             if users.any(|user| !user.spec.annotations.is_of(&point.wanted.name) && part.is_written_by(&user.spec)) {
-                shared.push(part.record.clone());
+                shared.insert(part.record.clone());
             }
         } else if let (Some(user), Some(_)) = (users.next(), &part.folder) {
             return Err(format!(
@@ -445,10 +444,8 @@ fn returning_settings(present: &Stack, saved: &Stack) -> Vec<String> {
     let variables: Vec<_> =
         restored.variables.into_keys().filter(|name| !present.variables.contains_key(name)).collect();
     let named = [("rights", rights), ("variables", variables)].into_iter().filter(|(_, names)| !names.is_empty());
-    let mut notes: Vec<_> = named
-        .map(|(what, names)| format!("the backup's {what} are restored: {}", names.join(", ")))
-        .into_iter()
-        .collect();
+    let mut notes: Vec<_> =
+        named.map(|(what, names)| format!("the backup's {what} are restored: {}", names.join(", "))).collect();
     if restored.protection != present.protection {
         notes.push(format!(
             "the backup's protection settings are restored: `skep stack protection {}` shows them",
@@ -467,6 +464,6 @@ pub(super) fn failure(records: &[Arc<ClusterVolume>], part: &Part) -> Option<Str
 }
 
 fn refuse(refusals: impl Iterator<Item = Refusal>) -> Result<(), StackError> {
-    let messages: Vec<_> = refusals.map(|refusal| refusal.message).into_iter().collect();
+    let messages: Vec<_> = refusals.map(|refusal| refusal.message).collect();
     if messages.is_empty() { Ok(()) } else { Err(failed(messages.join("; "))) }
 }

@@ -37,7 +37,7 @@ fn a_point_has_the_content_of_the_version_that_ran() {
     cluster.apply(&SHOP.replace("content: one", "content: two"));
     let point = point(&cluster);
     assert_eq!((point.revision, &point.contents[0].data.0[..]), (2, &b"two"[..]));
-    assert_eq!(point.wanted.references().map(|(_, name)| name).into_iter().collect::<Vec<_>>(), ["demo_conf"]);
+    assert_eq!(point.wanted.references().map(|(_, name)| name).collect::<Vec<_>>(), ["demo_conf"]);
     assert!(Point::decode(br#"{"format":3}"#).is_err_and(|error| error.to_string().contains("upgrade skep")));
 }
 

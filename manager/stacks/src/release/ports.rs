@@ -44,12 +44,12 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
     }
     let owner = |spec: &ServiceSpec| state.service_named(spec.task.shared_network()?);
     let before = updates.iter().flat_map(|(before, spec)| before.iter().cloned().chain(owner(spec)));
-    let before: Vec<_> = before.map(|old| old.id).into_iter().collect();
+    let before: Vec<_> = before.map(|old| old.id).collect();
     let services = state.services();
     let owners: BTreeSet<_> = services.iter().filter_map(|service| service.spec.task.shared_network()).collect();
     let changed_owners = updates.iter().filter(|(_, spec)| owners.contains(spec.annotations.name.as_str()));
     let next_owners: BTreeMap<_, _> =
-        changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())).into_iter().collect();
+        changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())).collect();
     let mut open = listening(surveys, state, before).await;
     // A task that listens on nothing may just have restarted, so it says as little as a task that does not run.
     open.retain(|_, ports| !ports.is_empty());
@@ -104,7 +104,6 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted
             old.spec.ports().any(|port| new.ports().any(|own| own.overlaps(port) && own.target != port.target))
                 || !rerouted(&old.spec, new).is_empty()
         })
-        .into_iter()
         .collect();
     let before: Vec<_> = moved.iter().map(|(old, _)| old.id).collect();
     let open = listening(surveys, state, before).await;
@@ -164,7 +163,7 @@ pub async fn note_other_ports(surveys: &dyn Surveys, state: &dyn ClusterState, s
 /// The old and the new port of each route that gets another.
 fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<MovedPort> {
     let ports = |spec: &ServiceSpec| {
-        spec.forwarded_routes().map(|route| (route.address(), route.port)).into_iter().collect::<BTreeMap<_, _>>()
+        spec.forwarded_routes().map(|route| (route.address(), route.port)).collect::<BTreeMap<_, _>>()
     };
     let before = ports(old);
     ports(new)
@@ -189,14 +188,7 @@ pub(super) fn awaited(old: &ServiceSpec, new: &ServiceSpec, open: Option<&BTreeS
     let known: BTreeSet<_> = old.update.iter().flat_map(|update| update.awaited_ports.iter().copied()).collect();
     let is_tcp = |port: &&PortConfig| port.protocol == Protocol::Tcp;
     let accepting: Vec<_> =
-        old.ports().filter(is_tcp).filter(|port| open.unwrap_or(&known).contains(&port.target)).into_iter().collect();
+        old.ports().filter(is_tcp).filter(|port| open.unwrap_or(&known).contains(&port.target)).collect();
     let accepted = |port: &&PortConfig| accepting.iter().any(|old| old.target == port.target || old.overlaps(port));
-    new.ports()
-        .filter(is_tcp)
-        .filter(accepted)
-        .map(|port| port.target)
-        .into_iter()
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect()
+    new.ports().filter(is_tcp).filter(accepted).map(|port| port.target).collect::<BTreeSet<_>>().into_iter().collect()
 }

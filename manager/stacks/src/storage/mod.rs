@@ -91,7 +91,7 @@ impl Resolver<'_> {
             remarks.refusals.extend(remarks.takeover.refusals(&request.wanted.name));
         }
         let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
-        let unread: Vec<_> = unread.map(|(service, _)| service.clone()).into_iter().collect();
+        let unread: Vec<_> = unread.map(|(service, _)| service.clone()).collect();
         if !remarks.takeover.0.is_empty() {
             let is_built =
                 |name: &&String| request.wanted.services[*name].task.images().any(|image| request.is_unbuilt(image));

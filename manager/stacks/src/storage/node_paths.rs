@@ -33,8 +33,7 @@ pub async fn compare(
     let mut losses = Vec::new();
     for own in paths {
         let Some(earlier) = known.insert(own.path.clone(), own.digests.clone()) else { continue };
-        let edits: Vec<_> =
-            own.digests.edits(&earlier).map(|(name, digest)| (name.clone(), digest)).into_iter().collect();
+        let edits: Vec<_> = own.digests.edits(&earlier).map(|(name, digest)| (name.clone(), digest)).collect();
         if edits.is_empty() {
             continue;
         }

@@ -146,7 +146,7 @@ impl Site {
                 mount.volume.iter().filter(|own| !own.subpath.is_empty()).map(|own| format!("/{}", own.subpath));
             format!("{}={source}{}", mount.target, subpath.into_iter().collect::<String>())
         };
-        let mut all: Vec<_> = self.spec(key).mounts().map(show).into_iter().collect();
+        let mut all: Vec<_> = self.spec(key).mounts().map(show).collect();
         all.sort();
         all
     }
@@ -507,7 +507,7 @@ fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_ser
     site.apply(&services, "v: , old: {external: true}").unwrap();
     let list = |site: &Site| {
         let all = crate::inventory::list(&*site.cluster.state(), STACK).unwrap().into_iter();
-        all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())).into_iter().collect::<Vec<_>>()
+        all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())).collect::<Vec<_>>()
     };
     let expected = [
         ("./data", Origin::Containers, ""),

@@ -120,8 +120,7 @@ fn perform(cluster: &mut Cluster, work: &Work) {
 fn belongings(cluster: &Cluster, stack: &str) -> String {
     let state = cluster.state();
     let services = cluster.services().into_iter().filter(|one| one.spec.annotations.is_of(stack));
-    let mut text: String =
-        services.map(|one| format!("{} {}\n", one.spec_version, one.spec.to_json())).into_iter().collect();
+    let mut text: String = services.map(|one| format!("{} {}\n", one.spec_version, one.spec.to_json())).collect();
     for secret in state.secrets().iter().filter(|one| one.spec.annotations.is_of(stack)) {
         let values = ["production", "staging", "preview"].map(|owner| format!("file-of-{owner}"));
         let contents = values.iter().flat_map(|value| [value.clone(), format!("IN_FILE={value}\n")]);

@@ -16,7 +16,7 @@ fn a_service_is_written_after_those_that_it_depends_on() {
     cluster.apply(&file(1));
     let changes = cluster.decide(&cluster.request(&file(2))).apply.unwrap().changes;
     let services = changes.iter().filter(|change| change.service().is_some());
-    assert_eq!(services.map(|change| &change.name).into_iter().collect::<Vec<_>>(), ["demo_migrate", "demo_app"]);
+    assert_eq!(services.map(|change| &change.name).collect::<Vec<_>>(), ["demo_migrate", "demo_app"]);
 }
 
 #[test]

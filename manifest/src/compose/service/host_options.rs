@@ -92,7 +92,7 @@ pub fn finish(spec: &mut ServiceSpec, service: &Entry, problems: &mut Problems) 
             problems.add(node.location, format!("expose: {wrong:?} is not a port: write 3000, 3000-3005 or 53/udp"));
         }
         if !ports.is_empty() {
-            spec.annotations.labels.push((EXPOSE_LABEL.to_owned(), ports.join(",")));
+            spec.annotations.labels.insert(EXPOSE_LABEL.to_owned(), ports.join(","));
         }
     }
     // On a bridge, names lead to containers that are not healthy yet. Health checks use their own service's name.

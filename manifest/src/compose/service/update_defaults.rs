@@ -14,7 +14,7 @@ use crate::stack::{Condition, StackService};
 pub fn add(services: &mut [StackService]) {
     let all = services.iter().flat_map(|service| &service.depends_on);
     let awaited = all.filter(|dependency| dependency.condition == Condition::CompletedSuccessfully);
-    let awaited: BTreeSet<_> = awaited.map(|dependency| dependency.service.clone()).into_iter().collect();
+    let awaited: BTreeSet<_> = awaited.map(|dependency| dependency.service.clone()).collect();
     for StackService { spec, .. } in services {
         let is_routed = spec.forwarded_routes().next().is_some();
         let runs_once = spec.task.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::None);

@@ -60,7 +60,7 @@ const IMPLIED: [&str; 7] = [
 ];
 
 pub fn add<'a>(entry: &mut Entry, rule: &Rule<'_>, names: &'a str, all: &Sections<'a>) {
-    let mut waiting: Vec<_> = list(names).take(MAX_MIDDLEWARES + 1).into_iter().collect();
+    let mut waiting: Vec<_> = list(names).take(MAX_MIDDLEWARES + 1).collect();
     let mut read = 0;
     while let Some(reference) = waiting.get(read).copied() {
         if read == MAX_MIDDLEWARES {

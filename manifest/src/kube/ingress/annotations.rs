@@ -101,7 +101,7 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
             || settings::option(ROUTE_LABEL, option).is_none()
         {
             let key = format!("{ROUTE_LABEL}.{option}");
-            let names = of_ingress.clone().map(|(name, _)| name).into_iter().collect::<Vec<_>>().join(", ");
+            let names = of_ingress.clone().map(|(name, _)| name).collect::<Vec<_>>().join(", ");
             problems.add(
                 meta.location,
                 format!("an Ingress cannot have the annotation {key}={value}; it may have {names}"),

@@ -60,7 +60,7 @@ pub fn read<'a>(name: &str, nginx: impl Fn(&str) -> &'a str, route: &mut Labels)
     }
     let mut set = |option: &str, value: &str| {
         if !value.is_empty() {
-            route.push((option.to_owned(), value.to_owned()));
+            route.insert(option.to_owned(), value.to_owned());
         }
     };
     match (name, or(name, "")) {

@@ -123,11 +123,8 @@ impl<'a> Routes<'a> {
                 }
             }
         }
-        let files = route::secrets(&labels)
-            .into_iter()
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .filter_map(|name| self.files.get(name));
+        let files =
+            route::secrets(&labels).collect::<BTreeSet<_>>().into_iter().filter_map(|name| self.files.get(name));
         let files = files.cloned().collect();
         (labels, files)
     }

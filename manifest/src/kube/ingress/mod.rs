@@ -147,7 +147,7 @@ impl Ingress {
     /// Adds a rule for the other form of each host, unless the Ingress serves that too.
     fn add_redirects(&mut self) {
         let own = self.rules.iter().filter(|rule| rule.is_root() && !rule.is_exact);
-        let mut hosts: BTreeSet<_> = own.map(|rule| rule.host.clone()).into_iter().collect();
+        let mut hosts: BTreeSet<_> = own.map(|rule| rule.host.clone()).collect();
         let named =
             self.rules.iter().enumerate().filter(|(_, rule)| self.options.redirects_www && !rule.host.is_empty());
         let redirect = |(position, rule): (usize, &Rule)| {

@@ -174,7 +174,7 @@ impl<'a> Facts<'a> {
         let all = self.copies.data(stack, services.iter().copied());
         let gathered =
             all.iter().filter_map(|data| self.record(data)).filter(|record| record.gathered_with().is_some());
-        let is_apart = gathered.map(|record| record.owner).into_iter().collect::<BTreeSet<_>>().len() > 1;
+        let is_apart = gathered.map(|record| record.owner).collect::<BTreeSet<_>>().len() > 1;
         let mut data: Vec<_> = all.iter().map(|data| self.storage(data, policy.as_ref(), &points, is_apart)).collect();
         let images: BTreeSet<_> = services.iter().flat_map(|spec| spec.task.images()).collect();
         data.extend(images.into_iter().filter_map(|image| self.image(image, points.history.last.as_ref())));

@@ -81,7 +81,7 @@ impl ShownConfig {
         let mut release: Release = self.of.release.clone();
         if let Some(specs) = &mut release.specs {
             specs.config.labels = added_labels(labels);
-            specs.config.version = specs.config.version + 1;
+            specs.config.version += 1;
         }
         self.of.with(release)
     }

@@ -112,7 +112,7 @@ impl Resolved {
         let mut pods = BTreeMap::new();
         for (position, workload) in spec.workloads.iter().enumerate() {
             let tasks = tasks_of(&workload.service).into_iter();
-            let mut own: Vec<_> = tasks.map(|task| Pod::new(task, position, workload, network)).into_iter().collect();
+            let mut own: Vec<_> = tasks.map(|task| Pod::new(task, position, workload, network)).collect();
             if workload.has_members {
                 mark_displaced(&mut own);
             }

@@ -86,10 +86,8 @@ mod tests {
     #[test]
     fn only_backups_of_the_same_lineage_expire() {
         let all = ["", "lost", "lost", "", "new", "new", ""].into_iter().zip(0..);
-        let all: Vec<_> = all
-            .map(|(lineage, sequence)| Backup { lineage: lineage.into(), sequence, ..Backup::default() })
-            .into_iter()
-            .collect();
+        let all: Vec<_> =
+            all.map(|(lineage, sequence)| Backup { lineage: lineage.into(), sequence, ..Backup::default() }).collect();
         let of = |lineage| {
             expired(&"daily=7".parse().unwrap(), lineage, &all).iter().map(|one| one.sequence).collect::<Vec<_>>()
         };

@@ -62,7 +62,7 @@ pub(super) fn addresses(labels: &Labels) -> Vec<RouteAddress> {
     let named = family(labels, ROUTE_LABEL).filter(|(rest, value)| !rest.contains('.') && !is_option(rest, value));
     let urls = named.flat_map(|(_, texts)| texts.split(',')).filter_map(|text| text.split("->").next());
     let all = urls.filter_map(|url| read_one(url.trim(), &[]).ok()).take(MAX_ROUTES);
-    all.map(RouteAddress::from).into_iter().collect::<BTreeSet<_>>().into_iter().collect()
+    all.map(RouteAddress::from).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// An address with or without the length of a prefix.

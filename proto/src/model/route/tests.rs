@@ -32,7 +32,7 @@ fn options_belong_to_the_routes_of_their_label() {
     let shown: Vec<_> = routes.iter().map(|route| (route.address(), route.port)).collect();
     assert_eq!(shown, [("a.lan".into(), 81), ("b.lan".into(), 81), ("c.lan/ (exact)".into(), 80)]);
     assert_eq!(routes[2].tls, Tls::Secret { chain: "chain".into(), key: "key".into() });
-    assert_eq!(secrets(&labels).into_iter().collect::<Vec<_>>(), ["users", "chain", "key"]);
+    assert_eq!(secrets(&labels).collect::<Vec<_>>(), ["users", "chain", "key"]);
 }
 
 #[test]

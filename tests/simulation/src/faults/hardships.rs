@@ -129,7 +129,7 @@ impl Faults {
     /// Causes what is due in that second of the world's ordeal.
     pub fn endure(&mut self, second: u64, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
         let Some(mut ordeal) = world.ordeal.take() else { return Ok(()) };
-        let managers: Vec<_> = world.managers().map(|(machine, _)| Arc::clone(machine)).into_iter().collect();
+        let managers: Vec<_> = world.managers().map(|(machine, _)| Arc::clone(machine)).collect();
         let all = world.machines.clone();
         let present_leader = world.leader().cloned();
         for (hardship, machine) in &ordeal.hardships {

@@ -130,7 +130,7 @@ impl HarmlessUndo {
             let name = &service.spec.annotations.name;
             is_own(name) && asked.get(name) == Some(&service.spec.task.containers[0].image)
         };
-        let staying: Vec<_> = services(state).filter(is_new).into_iter().collect();
+        let staying: Vec<_> = services(state).filter(is_new).collect();
         let mut servers = staying.iter().filter(|service| !project::is_one_off(&service.spec.annotations.name));
         if project::is_report(&failure.service) {
             let has_flaw = |image: &String| !Program::of_image(image).works();
@@ -150,7 +150,7 @@ impl HarmlessUndo {
                 trace::reach(Situation::StalledWriterKept);
             }
         } else if !self.has_had_storage && must_return(release, failure) {
-            let names: Vec<_> = servers.map(|service| &service.spec.annotations.name).into_iter().collect();
+            let names: Vec<_> = servers.map(|service| &service.spec.annotations.name).collect();
             ensure!(names.is_empty(), "{names:?} stay at the failed release {} without storage", release.number);
             trace::reach(Situation::AllServicesReturned);
         }

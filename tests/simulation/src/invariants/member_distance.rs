@@ -35,7 +35,7 @@ impl Invariant for MemberDistance {
         let is_placed = |task: &&Task| task.node.is_some() && before.task(task.id).is_none_or(|old| old.node.is_none());
         for task in members(after).filter(is_placed) {
             let others = members(after).filter(|other| other.service == task.service && other.slot != task.slot);
-            let others: Vec<_> = others.filter(|other| other.node.is_some()).into_iter().collect();
+            let others: Vec<_> = others.filter(|other| other.node.is_some()).collect();
             let Some(beside) = others.iter().find(|other| other.node == task.node && is_wanted(other)) else {
                 others.first().inspect(|_| trace::reach(Situation::MembersApart));
                 continue;

@@ -47,7 +47,7 @@ pub fn check(world: &World) -> anyhow::Result<()> {
         state.nodes().values().any(|node| node.state == NodeState::Ready && node.meta.created_at < mark.meta.created_at)
     };
     let mark = state.documents().named(&restored_path()).filter(|mark| !is_back(mark)).map(|mark| &mark.path);
-    let documents: Vec<_> = paths.filter(|path| !is_kept(path) && Some(*path) != mark).into_iter().collect();
+    let documents: Vec<_> = paths.filter(|path| !is_kept(path) && Some(*path) != mark).collect();
     ensure!(documents.is_empty(), "the managers have the documents {documents:?}");
     for (machine, _) in world.members() {
         let view = machine.routes.view();

@@ -38,6 +38,8 @@ const SILENT_FLUSHES: u32 = 20;
 const RETURN: Duration = Duration::from_secs(2);
 /// A cluster counts as healthy this long after its last fault.
 const HEALED: Duration = Duration::from_secs(20);
+/// A container that a fault has killed counts as crashing until it has run for 30 s, and a look may be late.
+const PROBATION: Duration = Duration::from_secs(30).saturating_add(INTERVAL);
 
 /// The codes that say that tasks of a service do not run.
 const OUTAGE: [Code; 12] = [
@@ -207,7 +209,7 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     };
     let services = state.services().values().filter(is_missing);
     let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
-    let mut all: Vec<_> = services.map(|service| Trouble::outage(service)).into_iter().collect();
+    let mut all: Vec<_> = services.map(|service| Trouble::outage(service)).collect();
     for record in state.volumes().values() {
         let wanted = record.protection().standbys;
         // An operator who removes a node gives up its unprotected volumes.
@@ -236,6 +238,9 @@ fn is_blameless(world: &World, name: &str) -> bool {
     }
     let mut tasks = state.tasks().filter(|task| task.service_name == name);
     tasks.all(|task| {
-        volumes_of(&task.spec).next().is_none() && !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+        let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+        let has_crashed = task.in_place().is_some_and(|status| status.last_crash().is_some());
+        let is_on_probation = has_crashed && state.now().since(task.meta.updated_at) < PROBATION;
+        volumes_of(&task.spec).next().is_none() && !has_failed && !is_on_probation
     })
 }

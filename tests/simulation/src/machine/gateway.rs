@@ -34,8 +34,7 @@ impl Gateway for Proxy {
     async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let routed =
             view.endpoints.values().filter(|one| one.service.is_some_and(|id| orders.services.contains_key(&id)));
-        let offered: BTreeSet<_> =
-            routed.filter(|one| one.serving || one.is_canary).map(|one| one.task).into_iter().collect();
+        let offered: BTreeSet<_> = routed.filter(|one| one.serving || one.is_canary).map(|one| one.task).collect();
         let ends = |task: &TaskId| (*task, Instant::now() + Duration::from_millis(rand::random_range(0..4000)));
         self.busy.extend(self.offered.difference(&offered).map(ends));
         self.orders = orders.clone();

@@ -81,7 +81,7 @@ fn enter(server: &Server, namespace: &str) -> anyhow::Result<Client> {
 
 fn compare(servers: &[Server; 2], kinds: &[Kind], seed: u64) -> anyhow::Result<()> {
     let mut random = Random::new(seed);
-    let mut kinds: Vec<_> = kinds.into_iter().collect();
+    let mut kinds: Vec<_> = kinds.iter().collect();
     let kinds = [(); KINDS_IN_A_SEQUENCE].map(|()| kinds.swap_remove(random.below(kinds.len() as u64) as usize));
     let namespace = format!("seed-{seed}");
     let mut ours = Side::new(&servers[0], &kinds, &namespace)?;

@@ -63,7 +63,7 @@ fn serve(stream: impl Read + Write, seen: &Mutex<Seen>) -> anyhow::Result<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let lines = (&mut stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-        let head: Vec<_> = lines.map(|line| line.to_lowercase()).into_iter().collect();
+        let head: Vec<_> = lines.map(|line| line.to_lowercase()).collect();
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).context("no length")?;
         let mut body = vec![0; length.parse()?];
         stream.read_exact(&mut body)?;

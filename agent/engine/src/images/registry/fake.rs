@@ -204,7 +204,7 @@ async fn read_request(stream: &mut BufReader<TcpStream>, content: &Mutex<Content
     }
     if request.method == "PATCH" && content.lock().faults.upload_cuts > 0 {
         content.lock().faults.upload_cuts -= 1;
-        length = length / 2;
+        length /= 2;
         request.cut = true;
     }
     request.body = vec![0; length];

@@ -83,7 +83,7 @@ pub fn set_headers(own: &[Header], headers: &mut HeaderMap) {
 }
 
 fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
-    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().into_iter().collect::<Vec<_>>() {
+    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
 }

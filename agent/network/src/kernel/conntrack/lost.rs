@@ -89,7 +89,7 @@ impl Inner {
             // Without a handshake there are no connections, and a request would start one.
             let status = self.netd.tunnel().await.step("read the state of the WireGuard link")?;
             let known = status.iter().flat_map(|status| &status.peers).filter(|peer| peer.handshake_ms.is_some());
-            let keys: BTreeSet<_> = known.map(|peer| peer.key).into_iter().collect();
+            let keys: BTreeSet<_> = known.map(|peer| peer.key).collect();
             peers.retain(|peer| peer.wireguard.as_ref().is_some_and(|own| keys.contains(&own.key)));
         }
         let (own, infra) = {
@@ -111,7 +111,7 @@ impl Inner {
             let answered = blocking(move || {
                 let echoes = echo::echo(&inner.netns, rand::random(), &asks).step("send echo requests")?;
                 let answered = asks.iter().zip(echoes).filter(|(_, echo)| !echo.is_silent());
-                Ok::<_, NetworkError>(answered.map(|(ask, _)| ask.to).into_iter().collect::<BTreeSet<_>>())
+                Ok::<_, NetworkError>(answered.map(|(ask, _)| ask.to).collect::<BTreeSet<_>>())
             });
             let answered = answered.await?;
             silent.retain(|_, addresses| !addresses.iter().any(|address| answered.contains(address)));

@@ -266,7 +266,7 @@ impl Shared {
                 self.spawn().await?;
                 // On a slow machine the last one may still be starting, and each further one slows it down.
                 next_start = Instant::now() + pause;
-                pause = pause * 4;
+                pause *= 4;
             }
             if Instant::now() > deadline {
                 return Err(self.no_answer(START_TIMEOUT, error));

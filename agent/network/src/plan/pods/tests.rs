@@ -144,7 +144,6 @@ fn the_resolver_has_a_name_until_a_stored_service_takes_it() {
         names
             .filter(|(name, _)| name == "kube-dns.kube-system.svc.cluster.local")
             .map(|name| name.1)
-            .into_iter()
             .collect::<Vec<_>>()
     };
     assert!(index.zones()[&ZoneKey::Overlay(NET)].known("kube-dns.kube-system.svc.cluster.local").is_some());
@@ -208,7 +207,7 @@ let known = pods.clone();
             prop_assert_eq!(index.zones(), fresh.zones());
 
             let is_selected = |task: &&EndpointView| task.serving && ["a", "b"][usize::from(task.task.0 % 2 == 1)] == selected;
-            let expected: BTreeSet<_> = after.endpoints.values().filter(is_selected).map(|task| task.addresses[0].address.addr()).into_iter().collect();
+            let expected: BTreeSet<_> = after.endpoints.values().filter(is_selected).map(|task| task.addresses[0].address.addr()).collect();
             prop_assert_eq!(vips[&(NET, [10, 43, 0, 9].into())].tasks.clone().into_iter().collect::<BTreeSet<_>>(), expected);
             before = after;
         }

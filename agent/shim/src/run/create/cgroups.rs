@@ -30,7 +30,7 @@ pub fn create(params: &Params, linux: &Linux) -> Result<(), String> {
 
 /// The root of the hierarchy, and the cgroups from there down to `dir`.
 fn lineage(dir: &Path, depth: usize) -> Vec<&Path> {
-    let mut all: Vec<_> = dir.ancestors().take(depth + 1).into_iter().collect();
+    let mut all: Vec<_> = dir.ancestors().take(depth + 1).collect();
     all.reverse();
     all
 }

@@ -110,7 +110,7 @@ impl<'a> Session<'a> {
     /// The packs that exist. Each of the `expected` ids and sizes that the listing lacks is asked for by its name.
     pub fn packs(&self, expected: impl Iterator<Item = (Id, u64)>) -> Result<BTreeMap<Id, Listed>, Error> {
         let mut packs = self.list(Kind::Pack)?;
-        let unlisted: Vec<_> = expected.filter(|(id, _)| !packs.contains_key(id)).into_iter().collect();
+        let unlisted: Vec<_> = expected.filter(|(id, _)| !packs.contains_key(id)).collect();
         let found = self.in_parallel(&unlisted, |&(id, size), _| {
             let exists = self.store.get(Name { kind: Kind::Pack, id }, Some(0..1))?.is_some();
             Ok(exists.then(|| (id, Listed { id, size, written_at: self.clock.now() })))

@@ -67,7 +67,7 @@ pub fn differences(mut source: &[Extent], mut copy: &[Extent], end: u64) -> Vec<
             match steps.last_mut() {
                 Some(last) if last.end == position && pieces < EXTENTS_PER_STEP && next - last.start <= CLONE_STEP => {
                     last.end = next;
-                    pieces = pieces + 1;
+                    pieces += 1;
                 }
                 Some(_) | None => {
                     steps.push(position..next);

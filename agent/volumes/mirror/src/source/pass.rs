@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::plan::{Plan, Removal, Target, plan};
 use super::settle::is_current;
-use super::{Output, Source, Traced, delta};
+use super::{Output, Source, delta};
 use crate::digest::{Digest, digest};
 use crate::disk::{CHUNK, Entry, find_change, scan};
 use crate::hash::random;

@@ -21,7 +21,7 @@ pub fn find(source: &Source, traced: &Traced, progress: &Progress) -> Result<Opt
     let mut lister = Lister::new(&source.root)?;
     let mut found = BTreeMap::<SharedPath, (Option<Entry>, Option<InodeId>)>::new();
     // With whether the path comes from its folder's list. The root's time changes in the copy when a name is parked.
-    let mut pending: Vec<_> = traced.changed_paths().map(|path| (path.clone(), false)).into_iter().collect();
+    let mut pending: Vec<_> = traced.changed_paths().map(|path| (path.clone(), false)).collect();
     pending.push((table.share(b""), true));
     while let Some((path, is_listed)) = pending.pop() {
         progress.check()?;

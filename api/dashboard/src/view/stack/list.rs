@@ -13,7 +13,7 @@ const ADDRESSES: usize = 4;
 
 pub fn section(cx: &Context<'_>) -> Html {
     let all = cx.overview().services.chunk_by(|a, b| a.stack() == b.stack());
-    let mut stacks: Vec<_> = all.filter(|services| !services[0].stack().is_empty()).into_iter().collect();
+    let mut stacks: Vec<_> = all.filter(|services| !services[0].stack().is_empty()).collect();
     let worst = |services: &[ServiceOverview]| services.iter().map(|one| cx.condition(one)).min().unwrap_or_default();
     let is_preview = |services: &[ServiceOverview]| cx.overview().previews.contains(services[0].stack());
     stacks.sort_by_cached_key(|services| (is_preview(services), worst(services).min(Condition::Running)));
@@ -28,7 +28,7 @@ pub fn section(cx: &Context<'_>) -> Html {
                         small { (count(services.len(), "service")) }
                     }
                     td data-label="Release" { (release(cx, stack)) }
-                    td { (addresses(cx, &(*services).into_iter().collect::<Vec<_>>())) }
+                    td { (addresses(cx, &(*services).iter().collect::<Vec<_>>())) }
                 } } }
             } }
             @if stacks.len() > STACKS { p { a href="/services" { "All " (stacks.len()) " stacks" } } }

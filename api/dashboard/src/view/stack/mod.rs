@@ -54,7 +54,7 @@ pub struct Logs {
 
 pub fn page(cx: &Context<'_>, past: &Past) -> Html {
     let window = &past.window;
-    let services: Vec<_> = cx.overview().services_of(&past.stack).into_iter().collect();
+    let services: Vec<_> = cx.overview().services_of(&past.stack).collect();
     let is_own = |finding: &&Finding| match &finding.subject {
         Subject::Service(name) => services.iter().any(|service| service.name() == name),
         Subject::Cluster | Subject::Node(_) => finding.concerns(&Object::Stack(past.stack.clone())),
@@ -113,7 +113,7 @@ fn missing(past: &Past) -> Html {
     let of_failures = past.failures.iter().flat_map(|found| &found.missing);
     let all = of_failures.chain(past.load.iter().flat_map(|found| &found.missing));
     let all = all.chain(past.logs.iter().flat_map(|found| &found.missing));
-    let nodes: BTreeMap<_, _> = all.map(|node| (&node.node, &node.detail)).into_iter().collect();
+    let nodes: BTreeMap<_, _> = all.map(|node| (&node.node, &node.detail)).collect();
     html! {
         @for (node, detail) in nodes.iter().take(5) { p.error { "The part of node " (node) " is missing: " (detail) } }
         @if nodes.len() > 5 { p.error { "So are those of " (count(nodes.len() - 5, "more node")) "." } }

@@ -72,7 +72,7 @@ fn buttons(exposure: &Exposure) -> Html {
 /// `list` has the recovery points of all stacks, oldest first.
 pub fn backups(stack: &str, list: &Result<BackupList, String>) -> Html {
     let all = list.iter().flat_map(|list| list.backups.iter().rev()).filter_map(|one| Some((one, Summary::of(one)?)));
-    let own: Vec<_> = all.filter(|(_, summary)| summary.stack == stack).take(BACKUPS).into_iter().collect();
+    let own: Vec<_> = all.filter(|(_, summary)| summary.stack == stack).take(BACKUPS).collect();
     html! {
         h1 { "Restore " (stack) }
         @match list {

@@ -6,7 +6,7 @@ use skep_proto::model::ContainerSpec;
 use skep_proto::model::task::{Limits, Reservations, Resources};
 
 use crate::RequestError;
-use crate::spec::limits;
+use crate::spec::{limits, validate};
 use crate::types::service as json;
 
 /// The settings of swap are stored in `container`, the task's first one.
@@ -14,18 +14,14 @@ pub(super) fn read(given: json::Resources, container: &mut ContainerSpec) -> Res
     let json::Resources { limits, reservations, swap_bytes, memory_swappiness } = given;
     let limits =
         limits.map(|json::Limits { nano_cpus, memory_bytes, pids }| Limits { nano_cpus, memory: memory_bytes, pids });
-    let has_memory_limit = limits.as_ref().is_some_and(|limits| limits.memory > 0);
     container.swap = match swap_bytes {
         Some(bytes @ ..=-2) => {
             let text = format!("invalid SwapBytes {bytes}: it is a number of bytes, or -1 for no limit");
             return Err(RequestError::invalid_argument(text));
         }
-        Some(0..) if !has_memory_limit => {
-            let text = "memory swap provided, but no memory-limit was set: add --limit-memory";
-            return Err(RequestError::invalid_argument(text));
-        }
         other => other,
     };
+    validate::swap(container.swap, limits.as_ref())?;
     container.swappiness = limits::swappiness(memory_swappiness)?.map(u32::from);
     Ok(Resources { limits, reservations: reservations.map(read_reservations).transpose()? })
 }

@@ -370,7 +370,7 @@ async fn prune(
         }
         // Of an image that a container has, the name that it uses stays, or else the last name, as with Docker.
         let users = containers.iter().filter(|c| c.image_id == image.id);
-        let used: Vec<_> = users.map(|c| with_default_tag(familiar(&c.config.spec.image))).into_iter().collect();
+        let used: Vec<_> = users.map(|c| with_default_tag(familiar(&c.config.spec.image))).collect();
         let mut names = [&image.tags[..], &image.digests].concat();
         if names.is_empty() {
             names.push(image.id.clone());

@@ -113,7 +113,7 @@ async fn a_host_port_is_published_once() {
     pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]);
     accepted(&mut cluster, "POST", &collection(known("Pod")), pod).await;
     assert_eq!(
-        cluster.service("shop_edge").unwrap().spec.ports().map(|port| port.published).into_iter().collect::<Vec<_>>(),
+        cluster.service("shop_edge").unwrap().spec.ports().map(|port| port.published).collect::<Vec<_>>(),
         [Some(8080)]
     );
 }

@@ -92,7 +92,7 @@ fn release(last: &Revision, now: jiff::Timestamp) -> String {
 
 fn table(stack: &str, services: &[Service], top: Option<&Top>) -> Table {
     let mut table = Table::new(&["SERVICE", "TASKS", "STATE", "IMAGE"]);
-    let mut services: Vec<_> = services.into_iter().collect();
+    let mut services: Vec<_> = services.iter().collect();
     services.sort_by_key(|one| &one.spec.name);
     for one in services {
         let known = top.into_iter().flat_map(|top| &top.services).find(|known| known.name == one.spec.name);

@@ -119,8 +119,8 @@ fn is_large(root: &Path) -> bool {
         } else if found.is_file() && found.mode() & 0o004 == 0 && std::fs::File::open(&path).is_err() {
             return true;
         }
-        bytes = bytes + if found.is_file() { found.len() } else { 0 };
-        entries = entries + 1;
+        bytes += if found.is_file() { found.len() } else { 0 };
+        entries += 1;
         if bytes > LARGE_BYTES || entries + open.len() > LARGE_ENTRIES {
             return true;
         }

@@ -109,7 +109,8 @@ fn write(batch: &LogBatch, style: &Style<'_>) -> std::io::Result<()> {
             if style.timestamps {
                 write!(text, "{} ", log_timestamp(line.at))?;
             }
-            if let Some(label) = &labels[line.origin] {
+            let label = &labels[line.origin];
+            if let Some(label) = label {
                 write!(text, "{label}    | ")?;
             }
             match is_terminal {

@@ -175,7 +175,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             found.spec.availability = "drain".into();
             found.spec.labels.remove(LEAVE_VOLUMES_LABEL);
             if leave_volumes {
-                found.spec.labels.push((LEAVE_VOLUMES_LABEL.to_owned(), "true".to_owned()));
+                found.spec.labels.insert(LEAVE_VOLUMES_LABEL.to_owned(), "true".to_owned());
             }
             put(client, &found, &found.spec).await?;
             if wait {

@@ -125,8 +125,7 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.target.as_deref()).await?;
     if let Some(id) = flags.rm {
         let all = backups.iter().map(|one| &one.id).chain(damaged.iter().map(|one| &one.id));
-        let [point] = all.filter(|whole| is_id(&id) && whole.starts_with(&id)).into_iter().collect::<Vec<_>>()[..]
-        else {
+        let [point] = all.filter(|whole| is_id(&id) && whole.starts_with(&id)).collect::<Vec<_>>()[..] else {
             bail!("{id} is not the id of one backup: see `skep stack backups {stack}`");
         };
         run(client, &stack, &Work::Remove { target, point: point.clone() }, false).await?;
@@ -236,7 +235,7 @@ async fn find_snapshots(client: &Client, stack: &str, name: &str) -> anyhow::Res
         "the stack {stack} has no services: restore single volumes with `skep volume restore`"
     );
     let used = copies.iter().filter(|copy| copy.services.iter().any(|service| services.contains(service)));
-    let own: BTreeSet<_> = used.map(|copy| &copy.name).into_iter().collect();
+    let own: BTreeSet<_> = used.map(|copy| &copy.name).collect();
     let has_name = |whole: &str| whole == name || whole.rsplit_once('-').is_some_and(|(kind, _)| kind == name);
     snapshots.retain(|one| has_name(&one.name) && own.contains(&one.volume));
     let last = snapshots.iter().max_by_key(|one| (one.name == name, one.at));

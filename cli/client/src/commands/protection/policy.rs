@@ -192,7 +192,7 @@ fn wants_backups(exposure: &Exposure) -> bool {
 fn costs(exposure: &Exposure) -> Vec<String> {
     let Protection { standbys, interval, capture, .. } = exposure.protection().unwrap_or_default();
     let data = exposure.data.iter().filter(|one| !one.is_image && !one.is_declined && !one.node.is_empty());
-    let nodes = data.map(|one| &one.node).into_iter().collect::<BTreeSet<_>>().len();
+    let nodes = data.map(|one| &one.node).collect::<BTreeSet<_>>().len();
     let mut lines = Vec::new();
     let has_claims = exposure.data.iter().any(|one| one.name == OBJECTS);
     if standbys > 0 && nodes > 1 && !has_claims {

@@ -47,8 +47,7 @@ impl RouteFlags {
                     drop(labels.remove(&format!("{name}{option}")))
                 }
                 Some(NONE) => {
-                    let keys: Vec<_> =
-                        family(labels, name).map(|(rest, _)| format!("{name}.{rest}")).into_iter().collect();
+                    let keys: Vec<_> = family(labels, name).map(|(rest, _)| format!("{name}.{rest}")).collect();
                     labels.retain(|key, _| key != name && !keys.contains(key));
                 }
                 Some(value) => drop(labels.insert(format!("{name}{option}"), value.to_owned())),

@@ -94,7 +94,7 @@ fn churn(net: &str, hosts: usize) {
                 assert!(!std::mem::replace(&mut used[at(address)], true), "{address}");
                 assert!(net.subnet.contains(&address) && address != net.gateway, "{address}");
                 cursor = Some(address);
-                given = given + 1;
+                given += 1;
             }
             None => used[8..].fill(false),
         }

@@ -123,7 +123,7 @@ pub(super) fn note_missing_restarts(plan: &mut Plan, wanted: &Wanted, observed: 
     let is_new = |name: &String| !observed.services.get(name).is_some_and(|seen| is_never_restarted(&seen.spec));
     let ended =
         plan.written().filter(|(name, spec)| has_default(name, wanted) && is_never_restarted(spec) && is_new(name));
-    let names: Vec<_> = ended.map(|(name, _)| name.clone()).into_iter().collect();
+    let names: Vec<_> = ended.map(|(name, _)| name.clone()).collect();
     if !names.is_empty() {
         plan.notes.push(format!(
             "without a `restart` key, a crash leaves {} stopped until the next apply; `restart: unless-stopped` keeps \

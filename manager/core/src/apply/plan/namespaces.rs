@@ -40,6 +40,6 @@ pub(super) fn remove_unused(plan: &mut Plan, wanted: &Wanted, observed: &Observe
         pods: None,
         present: Some(Box::new(pods.clone())),
     };
-    let steps: Vec<_> = unused.map(removal).into_iter().collect();
+    let steps: Vec<_> = unused.map(removal).collect();
     plan.steps.extend(steps);
 }

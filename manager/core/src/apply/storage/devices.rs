@@ -16,7 +16,7 @@ impl Project<'_> {
                 continue;
             }
             let having = self.facts.surveys.iter().filter(|(_, survey)| needed.is_subset(&survey.devices));
-            let mut nodes: BTreeSet<_> = having.map(|(node, _)| *node).into_iter().collect();
+            let mut nodes: BTreeSet<_> = having.map(|(node, _)| *node).collect();
             // A recorded node stays eligible even if it reports no device now: it may be down, or its driver may be in
             // an upgrade.
             if member.present.as_ref().is_some_and(|present| devices(&present.spec) == needed) {

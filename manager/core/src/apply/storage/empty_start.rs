@@ -47,7 +47,7 @@ impl Project<'_> {
         let left = self.known.entries.iter().filter(|old| !is_among(old, &written));
         let left: Vec<_> = left.filter_map(|old| Some((old, self.place_of_data(old)?))).collect();
         let in_use = self.existing.iter().flat_map(|service| Storage::of_service(&service.spec));
-        let in_use: BTreeSet<_> = in_use.map(|storage| storage.key().to_owned()).into_iter().collect();
+        let in_use: BTreeSet<_> = in_use.map(|storage| storage.key().to_owned()).collect();
         let has_left = |service: &String| {
             let last = self.last;
             !wanted.services.contains_key(service)
@@ -61,7 +61,7 @@ impl Project<'_> {
         let mut paths = BTreeSet::new();
         let mut notes = BTreeSet::new();
         for member in self.members.iter().filter(|member| !member.spec.may_start_empty()) {
-            let mounted: Vec<_> = Storage::of_service(&member.spec).into_iter().collect();
+            let mounted: Vec<_> = Storage::of_service(&member.spec).collect();
             for mount in member.spec.mounts() {
                 let Some(new) = Storage::of_mount(&member.spec, mount) else { continue };
                 let own = MountPoint::of(&member.spec, mount);

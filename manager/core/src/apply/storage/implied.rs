@@ -58,7 +58,7 @@ impl Project<'_> {
         for (name, is_read_only) in &checkout.services[self.members[heir].name()].volumes_from {
             let Ok(from) = self.members.binary_search_by(|member| member.name().cmp(name)) else { continue };
             self.inherit(from, done, depth + 1);
-            let mounts: Vec<_> = self.members[from].spec.mounts().cloned().into_iter().collect();
+            let mounts: Vec<_> = self.members[from].spec.mounts().cloned().collect();
             let relative = self.members[from].relative.clone();
             let member = &mut self.members[heir];
             for mut mount in mounts.into_iter().filter(|mount| mount.kind != MountKind::Tmpfs) {

@@ -29,7 +29,7 @@ impl Project<'_> {
         let host = &source.node;
         let path = clean_absolute(&source.path);
         let named = self.nodes.iter().filter(|node| node.description.hostname == *host || node.id.to_string() == *host);
-        let [node] = named.map(|node| node.id).into_iter().collect::<Vec<_>>()[..] else {
+        let [node] = named.map(|node| node.id).collect::<Vec<_>>()[..] else {
             return Err(format!("{host} is not the name of one node: see `skep node ls`"));
         };
         if is_system_path(&path, true) {

@@ -176,7 +176,7 @@ impl Project<'_> {
         }
         if recorded.or(own).is_none() {
             let silent = self.nodes.iter().map(|node| &node.id).filter(|node| !self.facts.surveys.contains_key(*node));
-            let silent: Vec<_> = silent.filter(|node| self.suits(&one.users, **node)).into_iter().collect();
+            let silent: Vec<_> = silent.filter(|node| self.suits(&one.users, **node)).collect();
             if filled.is_empty() && !silent.is_empty() {
                 self.starts_empty(*one.users.first()?, root, Beside::SilentNodes(self.node_names(silent)));
             }

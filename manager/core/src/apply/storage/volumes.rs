@@ -88,8 +88,7 @@ impl Project<'_> {
                 && present.spec.mounts().any(|mount| mount.source == name)
         });
         let had = member.present.iter().flat_map(|present| self.nodes_of(present));
-        let had: Vec<_> =
-            had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))).into_iter().collect();
+        let had: Vec<_> = had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))).collect();
         if is_moved && !had.is_empty() && !had.iter().any(|node| self.suits(&alone, *node)) {
             let beside = Beside::OutOfReach { node: self.node_names(&had), services: self.service_names(&alone) };
             self.starts_empty(user, name.strip_prefix(&format!("{}_", self.stack)).unwrap_or(name), beside);

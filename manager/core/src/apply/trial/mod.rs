@@ -26,7 +26,7 @@ pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<
 pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
     let mut trial = state.trial();
     let all = std::mem::take(changes);
-    let counts: Vec<_> = all.chunk_by(Change::is_like).map(<[Change]>::len).into_iter().collect();
+    let counts: Vec<_> = all.chunk_by(Change::is_like).map(<[Change]>::len).collect();
     let mut all = all.into_iter();
     for alike in counts.into_iter().map(|count| all.by_ref().take(count).collect()) {
         // Later kinds of changes would only show the consequences of a refusal.

@@ -18,7 +18,7 @@ fn web(world: &mut World, failure_action: FailureAction, on: &str) -> ServiceId 
     let id = world.add_service("web", ONE, |spec| {
         spec.task.containers[0].image = "1".into();
         if !on.is_empty() {
-            spec.annotations.labels.push((DEPENDS_ON_LABEL.into(), on.into()));
+            spec.annotations.labels.insert(DEPENDS_ON_LABEL.into(), on.into());
         }
         spec.update = Some(UpdateConfig { failure_action, order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
     });

@@ -211,7 +211,7 @@ fn a_task_with_data_that_is_starting_outlives_the_silence_of_its_node() {
         world.settle();
     }
     let wanted = world.tasks(id).into_iter().filter(|task| task.desired <= TaskState::Running);
-    assert_eq!(wanted.map(|task| task.id).into_iter().collect::<Vec<_>>(), [converting.id]);
+    assert_eq!(wanted.map(|task| task.id).collect::<Vec<_>>(), [converting.id]);
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn a_task_in_a_shared_network_follows_its_owner_and_its_replacements_are_no_fail
     world.settle();
     let wanted = world.tasks(torrent).into_iter().filter(|task| task.desired == TaskState::Running);
     assert_eq!(
-        wanted.filter(|task| !task.status.state.is_terminal()).map(|task| task.node).into_iter().collect::<Vec<_>>(),
+        wanted.filter(|task| !task.status.state.is_terminal()).map(|task| task.node).collect::<Vec<_>>(),
         [Some(other)]
     );
 }

@@ -165,5 +165,5 @@ fn a_replacement_that_has_failed_is_dropped_when_the_node_returns() {
     world.end(&next, TaskState::Failed, "no space left");
     set_state(&mut world, &[old.node.unwrap()], NodeState::Ready);
     let wanted = world.tasks(id).into_iter().filter(|task| task.desired <= TaskState::Running);
-    assert_eq!(wanted.map(|task| task.id).into_iter().collect::<Vec<_>>(), [old.id]);
+    assert_eq!(wanted.map(|task| task.id).collect::<Vec<_>>(), [old.id]);
 }

@@ -145,8 +145,7 @@ impl Protected {
 pub(super) fn gather<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
     let stack = record.gathered_with()?;
-    let all: Vec<_> =
-        state.volumes().values().filter(|other| other.gathered_with() == Some(stack)).into_iter().collect();
+    let all: Vec<_> = state.volumes().values().filter(|other| other.gathered_with() == Some(stack)).collect();
     let firsts: BTreeMap<_, _> = all.iter().map(|other| (other.owner, *other)).collect();
     if firsts.len() < 2
         || all.iter().any(|other| other.is_busy() || other.backup_run.is_some() || round.changed.contains(&other.id))

@@ -134,7 +134,7 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
 pub(super) fn runs_only_elsewhere(state: &State, service: &str, node: NodeId) -> bool {
     let service = state.services().named(service).and_then(|service| state.services().reference(service.id));
     let rows = service.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
-    let nodes: Vec<_> = rows.filter(|row| row.occupies_node()).map(|row| row.node).into_iter().collect();
+    let nodes: Vec<_> = rows.filter(|row| row.occupies_node()).map(|row| row.node).collect();
     !nodes.is_empty() && !nodes.contains(&state.nodes().reference(node))
 }
 

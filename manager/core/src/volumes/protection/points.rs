@@ -97,7 +97,6 @@ pub fn cancel(state: &State, stack: &str) -> Option<Group> {
     let all = state.volumes().values().map(|record| &**record);
     let saving: Vec<_> = all
         .filter(|record| record.backup_run.as_ref().is_some_and(|run| run.stack.as_deref() == Some(stack)))
-        .into_iter()
         .collect();
     if !saving.is_empty() {
         return Some(VolumeGroup { state, records: saving }.change(|record| record.backup_run = None));

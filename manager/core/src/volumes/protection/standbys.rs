@@ -234,7 +234,7 @@ fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken:
     for standby in state.volumes().values().flat_map(|record| &record.standbys) {
         counts.entry(standby.node).and_modify(|count| *count += 1);
     }
-    let managers: Vec<_> = state.managers().map(|manager| manager.id).into_iter().collect();
+    let managers: Vec<_> = state.managers().map(|manager| manager.id).collect();
     let is_vital = |node| managers.len() < 3 && managers.contains(&node);
     let nearness = group.nearness(round.targets());
     let mut by_count: BTreeMap<_, Vec<NodeId>> = BTreeMap::new();

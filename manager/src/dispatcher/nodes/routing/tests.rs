@@ -18,7 +18,7 @@ impl Routing {
 
     fn connect(&mut self, session: (NodeId, u64), topics: &[Topic]) {
         self.begin(session.0, session.1);
-        self.subscribe(session, (topics, &[]), Vec::new());
+        self.subscribe(session, topics, &[], Vec::new());
         self.send(session);
     }
 

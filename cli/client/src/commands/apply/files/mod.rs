@@ -81,11 +81,9 @@ impl FileFlags {
 fn mounted(given: &str, checkout: &Checkout) -> anyhow::Result<String> {
     let absolute = clean_absolute(&Path::new(&checkout.directory).join(given).to_string_lossy());
     let found = checkout.paths.iter().find(|(path, on)| *path == given || on.absolute == absolute);
-    found.map(|(path, _)| path.clone()).with_context(|| {
-        match checkout.paths.keys().cloned().into_iter().collect::<Vec<_>>() {
-            all if all.is_empty() => format!("no service mounts {given}, or any other relative path"),
-            all => format!("no service mounts {given}: name one of {}", all.join(", ")),
-        }
+    found.map(|(path, _)| path.clone()).with_context(|| match checkout.paths.keys().cloned().collect::<Vec<_>>() {
+        all if all.is_empty() => format!("no service mounts {given}, or any other relative path"),
+        all => format!("no service mounts {given}: name one of {}", all.join(", ")),
     })
 }
 

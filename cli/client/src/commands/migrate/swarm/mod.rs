@@ -106,7 +106,7 @@ async fn back(flags: &SwarmFlags, source: &Source, services: &[Value], client: &
     let stopped = services.iter().filter(|service| flags.selects(service) && source::record_of(service).is_some());
     let stopped: BTreeMap<String, &Value> = stopped.map(|service| (text(&service["Spec"]["Name"]), service)).collect();
     ensure!(!stopped.is_empty(), "none of these services was moved");
-    println!("Back to the Swarm: {}", stopped.keys().cloned().into_iter().collect::<Vec<_>>().join(" "));
+    println!("Back to the Swarm: {}", stopped.keys().cloned().collect::<Vec<_>>().join(" "));
     if !flags.approve("What they have written since the move stays in the volumes here, and is NOT copied back.")? {
         return Ok(());
     }

@@ -127,7 +127,6 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
         .filter(|secret| !is_used(secret) && named(&facts.secrets, &secret["Spec"]["Name"]).is_none());
     let mut notes: Vec<_> = unused
         .map(|one| format!("The secret {} cannot be read: no service has it.", text(&one["Spec"]["Name"])))
-        .into_iter()
         .collect();
     let unmatched = source.nodes.values().filter(|node| !facts.targets.contains_key(&node.name));
     notes.extend(unmatched.map(|node| format!("No node here takes the place of {} (--to), or its labels.", node.name)));
