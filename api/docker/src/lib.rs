@@ -1,4 +1,4 @@
-//! The Docker Engine API, versions 1.24 to 1.52.
+//! The Docker Engine API, versions 1.24 to 1.52 (`routes/`), and skep's own routes beside it (`skep/`).
 //!
 //! A request passes the version layer (`api_version.rs`), for containers and exec sessions also the proxy to the node
 //! that has them, then one handler that extracts, parses, calls the backend and converts the result.
@@ -14,7 +14,6 @@ mod list;
 mod listener;
 mod log_lines;
 mod names;
-mod old_client;
 mod one_host;
 mod peer;
 mod podman;
@@ -24,6 +23,7 @@ mod removed_fields;
 mod request_body;
 mod routes;
 mod serve;
+mod skep;
 mod state;
 mod stream;
 mod sys;
@@ -57,7 +57,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
     let proxied = routes::containers::container_routes()
         .merge(routes::exec::routes())
         .merge(routes::build::routes(buildkit.clone()))
-        .with_state(local.clone())
+        .with_state(local)
         .layer(axum::middleware::from_fn_with_state(app.clone(), proxy::route))
         .layer(axum::middleware::from_fn_with_state(app.clone(), one_host::refusals::guard))
         .layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check));
@@ -65,39 +65,20 @@ pub fn router(backend: Backend, host: Host) -> Router {
     let routes = Router::new()
         .merge(routes::system::routes())
         .merge(routes::events::routes())
-        .merge(routes::doctor::cluster_routes())
-        .merge(routes::images::places::routes())
         .merge(routes::swarm::routes())
         .merge(routes::nodes::routes())
         .merge(routes::services::routes())
-        .merge(routes::stacks::routes())
-        .merge(routes::follows::routes())
-        .merge(routes::previews::routes())
-        .merge(routes::logins::routes())
-        .merge(routes::history::routes())
-        .merge(routes::sent_files::routes())
-        .merge(routes::stack_protection::routes())
-        .merge(routes::stack_storage::routes())
-        .merge(routes::stack_files::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
         .merge(routes::volumes::routes())
-        .merge(routes::volume_copies::routes())
-        .merge(routes::backups::routes())
-        .merge(routes::gateway::routes())
-        .merge(routes::snapshots::routes())
         .merge(routes::images::routes())
         .merge(routes::images::transfer::routes())
         .merge(routes::secrets::routes())
         .merge(routes::containers::collection_routes())
         .merge(routes::unsupported::routes())
-        .with_state(app)
+        .with_state(app.clone())
+        .merge(skep::router(app))
         .merge(builds)
-        .merge(routes::volume_copies::node_routes().with_state(local.clone()))
-        .merge(routes::snapshots::node_routes().with_state(local.clone()))
-        .merge(routes::sent_files::node_routes().with_state(local.clone()))
-        .merge(routes::stack_storage::node_routes().with_state(local.clone()))
-        .merge(routes::doctor::node_routes().with_state(local))
         .merge(proxied);
     api_version::layer(with_not_found(routes), &version)
 }
@@ -110,16 +91,8 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     let routes = routes.merge(routes::containers::container_routes()).merge(routes::networks::node_routes());
     // A client has its session with the node that it speaks to.
     let routes = routes.merge(routes::build::routes(None));
-    let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());
-    let routes = routes.merge(routes::volume_copies::node_routes()).merge(routes::snapshots::node_routes());
-    let routes = routes
-        .merge(routes::sent_files::node_routes())
-        .merge(routes::stack_storage::node_routes())
-        .merge(routes::stack_files::node_routes())
-        .merge(routes::container_list::node_routes())
-        .merge(routes::events::node_routes())
-        .merge(routes::history::node_routes());
-    let routes = routes.with_state(local);
+    let routes = routes.merge(routes::container_list::node_routes()).merge(routes::events::node_routes());
+    let routes = routes.with_state(local.clone()).merge(skep::local_router(local));
     api_version::layer(with_not_found(routes), version)
 }
 

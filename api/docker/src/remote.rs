@@ -41,7 +41,7 @@ use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::log_lines;
-use crate::routes::images::content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
+use crate::skep::image_content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
 
 /// Largest answer in bytes. A node among a thousand, with ten thousand tasks, reports less than 2 MB to `skep doctor`.
 const MAX_ANSWER: usize = 16 << 20;

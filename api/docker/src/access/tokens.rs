@@ -17,7 +17,7 @@ use crate::api_version::split_version;
 use crate::closable::Closer;
 use crate::error::ApiError;
 use crate::peer::Peer;
-use crate::routes::follows::HOOKS;
+use crate::skep::follows::HOOKS;
 
 const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
                         docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";

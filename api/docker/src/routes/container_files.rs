@@ -72,7 +72,7 @@ async fn read(
     Ok(tar(&stat, Body::from_stream(archive)))
 }
 
-pub(super) fn tar(stat: &PathStat, archive: Body) -> Response {
+pub(crate) fn tar(stat: &PathStat, archive: Body) -> Response {
     let mut response = with_stat(stat, archive);
     response.headers_mut().insert(CONTENT_TYPE, TAR);
     response

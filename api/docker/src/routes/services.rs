@@ -34,7 +34,6 @@ pub(crate) fn routes() -> Router<App> {
         .route("/services/{id}", get(inspect).delete(remove))
         .route("/services/{id}/update", post(update))
         .route("/services/{id}/logs", get(super::logs::service))
-        .route("/skep/services/{id}/rebalance", post(rebalance))
 }
 
 #[derive(Deserialize)]
@@ -190,13 +189,6 @@ async fn update(
 /// `DELETE /services/{id}` (Engine API, Service, "Delete a service"). Answers 200.
 async fn remove(app: App, Path(id): Path<String>) -> Result<(), ApiError> {
     Ok(app.control()?.remove_service(&id).await?)
-}
-
-/// `POST /skep/services/{id}/rebalance`: spreads a service's running tasks over the nodes once (`skep service
-/// rebalance`).
-async fn rebalance(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    app.control()?.rebalance_service(&id).await?;
-    Ok(StatusCode::NO_CONTENT)
 }
 
 /// A fault is only a warning here: `docker stack deploy` creates services in any order.

@@ -20,7 +20,6 @@ pub(crate) fn routes() -> Router<App> {
         .route("/swarm/update", post(update))
         .route("/swarm/unlock", post(unlock))
         .route("/swarm/unlockkey", get(unlock_key))
-        .route("/skep/cluster/backup", get(backup))
 }
 
 /// `GET /swarm` (Engine API, Swarm, "Inspect swarm").
@@ -75,11 +74,6 @@ async fn update(app: App, Query(query): Query<UpdateQuery>, Json(body): Json<jso
         unlock_key: query.rotate_manager_unlock_key.0,
     };
     Ok(control.update_cluster(version, spec, rotate).await?)
-}
-
-/// `GET /skep/cluster/backup`: the cluster's whole state with all keys (`skep cluster backup`).
-async fn backup(app: App) -> Result<Vec<u8>, ApiError> {
-    Ok(app.control()?.backup().await?)
 }
 
 /// `POST /swarm/unlock` (Engine API, Swarm, "Unlock a locked manager").

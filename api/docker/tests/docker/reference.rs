@@ -57,6 +57,7 @@ type Structs = BTreeMap<String, ItemStruct>;
 #[test]
 fn the_manual_lists_the_routes_and_fields_that_exist() {
     let mut sources = read(&Path::new(HERE).join("src/routes"));
+    sources.extend(read(&Path::new(HERE).join("src/skep")));
     let others = other_crates();
     sources.extend(others.iter().filter(|(text, _)| !own_paths(text).is_empty()).cloned());
     let types = structs(&read(&Path::new(HERE).join("../docker-json/src/types")));

@@ -1,8 +1,6 @@
 //! `/images` and `/distribution` (Engine API, Image, Distribution). `one.rs` has the routes of one image.
 
-pub(crate) mod content;
 mod one;
-pub(crate) mod places;
 pub(crate) mod transfer;
 
 use std::collections::BTreeMap;

@@ -17,11 +17,11 @@ use crate::error::ApiError;
 use crate::extract::{AnyJson, Query};
 use crate::state::{App, Local};
 
-pub(crate) fn cluster_routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new().route("/skep/doctor", get(cluster))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new()
         .route("/skep/doctor/node", post(node))
         .route("/skep/load/node", post(load))

@@ -20,7 +20,7 @@ use crate::state::App;
 /// The beginning of the paths that need no token.
 pub(crate) const HOOKS: &str = "/skep/hooks/";
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/follows", get(list))
         .route("/skep/follows/{stack}", post(start).delete(stop))

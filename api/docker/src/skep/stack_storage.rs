@@ -16,11 +16,11 @@ use crate::error::ApiError;
 use crate::extract::{AnyJson, Query};
 use crate::state::{App, Local};
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new().route("/skep/stacks/{name}/storage", get(list).delete(remove))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new().route("/skep/stack-storage/node", post(on_node))
 }
 

@@ -8,16 +8,16 @@ use serde::Deserialize;
 use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_stack::{MAX_REQUEST_BYTES, files};
 
-use super::images::transfer::body_stream;
 use crate::error::ApiError;
 use crate::extract::{self, Query};
+use crate::routes::images::transfer::body_stream;
 use crate::state::{App, Local};
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new().route("/skep/stacks/{name}/files", post(upload))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new().route("/skep/files/node", post(on_node))
 }
 

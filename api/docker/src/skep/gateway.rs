@@ -12,7 +12,7 @@ use crate::error::ApiError;
 use crate::extract::{Json, Query};
 use crate::state::App;
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/certificates/renew", post(renew))
         .route("/skep/gateway", get(settings).post(set))

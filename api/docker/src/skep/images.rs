@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::extract::Json;
 use crate::state::App;
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/images", get(list))
         .route("/skep/images/deliver", post(deliver))

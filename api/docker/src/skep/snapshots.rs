@@ -11,14 +11,14 @@ use crate::error::ApiError;
 use crate::extract::{Json, Query};
 use crate::state::{App, Local};
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/snapshots", get(list))
         .route("/skep/volumes/{name}/snapshots", post(create))
         .route("/skep/volumes/{name}/snapshots/{snapshot}", delete(remove))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new().route("/skep/snapshots/node", post(on_node))
 }
 

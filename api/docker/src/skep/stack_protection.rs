@@ -16,7 +16,7 @@ use crate::error::ApiError;
 use crate::extract::{AnyJson, Query};
 use crate::state::App;
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/protection/policy", get(policy).post(set_policy))
         .route("/skep/protection/points", get(points))

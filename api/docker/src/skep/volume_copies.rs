@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::extract::{AnyJson, Json};
 use crate::state::{App, Local};
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/volumes", get(list))
         .route("/skep/volumes/{name}/use", post(choose))
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/volumes/{name}/recover", post(recover))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new()
         .route("/skep/moves/node", post(incoming))
         .route("/skep/standbys/node", post(standbys))

@@ -18,16 +18,17 @@ use skep_stack::inventory::{self, FileName};
 use crate::error::ApiError;
 use crate::extract::{Flag, Query};
 use crate::remote;
+use crate::routes::container_files;
 use crate::state::{App, Local};
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/stacks/{name}/storage/files", get(list).delete(reset))
         .route("/skep/stacks/{name}/storage/archive", get(read).put(write))
         .route("/skep/stacks/{name}/storage/owner", post(set_owner))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new().route("/skep/stack-files/node", post(on_node))
 }
 
@@ -105,7 +106,7 @@ async fn on_node(State(local): State<Local>, Query(query): Query<NodeQuery>, bod
     Ok(match local.engine.storage_files(call, body.into_data_stream().map_err(std::io::Error::other).boxed()).await? {
         FileAnswer::Entries(entries) => Json(entries).into_response(),
         FileAnswer::Archive(stat, archive, is_in_use) => {
-            let mut response = super::container_files::tar(&stat, Body::from_stream(archive));
+            let mut response = container_files::tar(&stat, Body::from_stream(archive));
             if is_in_use {
                 response.headers_mut().insert(IN_USE_HEADER, HeaderValue::from_static("true"));
             }

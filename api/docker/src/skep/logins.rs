@@ -12,7 +12,7 @@ use crate::error::ApiError;
 use crate::extract::{self, Query};
 use crate::state::App;
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new().route("/skep/logins", get(list).post(store).delete(remove))
 }
 

@@ -22,7 +22,7 @@ pub(crate) const TAGGED_AT: &str = "x-skep-tagged-at";
 pub(crate) const IS_LOCAL: &str = "x-skep-is-local";
 pub(crate) const PLATFORM: &str = "x-skep-platform";
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new()
         .route("/skep/images/manifest", get(manifest))
         .route("/skep/images/blobs/{digest}", get(blob))

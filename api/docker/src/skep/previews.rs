@@ -15,7 +15,7 @@ use crate::state::App;
 /// How long a request waits for a removal. Containers get ten seconds to stop, unless their file says otherwise.
 const REMOVAL: Duration = Duration::from_secs(60);
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/previews/{project}", get(list).post(configure))
         .route("/skep/stacks/{name}/preview", post(open).delete(end))

@@ -23,7 +23,7 @@ use crate::extract::{AnyJson, Flag, Query};
 use crate::state::{App, Local};
 use crate::stream::ndjson;
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/logs", get(logs))
         .route("/skep/failures", get(failures))
@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/changes", get(changes))
 }
 
-pub(crate) fn node_routes() -> Router<Local> {
+pub(super) fn node_routes() -> Router<Local> {
     Router::new()
         .route("/skep/logs/node", post(node_logs))
         .route("/skep/failures/node", post(node_failures))

@@ -26,7 +26,7 @@ use crate::state::App;
 /// How long a request for progress waits for the end of the apply.
 const WAIT: Duration = Duration::from_millis(500);
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/stacks/apply", post(apply))
         .route("/skep/stacks/{name}/progress", get(progress))
@@ -62,7 +62,7 @@ async fn apply(
     let request: Request =
         serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;
     drop(bytes);
-    crate::old_client::check(&headers, &request.wanted)?;
+    super::old_client::check(&headers, &request.wanted)?;
     let request = Request { stop_at_dropped_hosts: query.stop_at_dropped_hosts.0, ..request };
     Ok(Json(stacks.apply(request).await.or_else(Answer::of_error)?))
 }

@@ -12,7 +12,7 @@ use crate::error::ApiError;
 const ADVICE: &str = "this `skep` is of a release before 0.6.0, which does not work with this cluster; nothing was \
                       changed: upgrade it to the release of the cluster (docs/operate/upgrade.md)";
 
-pub(crate) fn check(headers: &HeaderMap, wanted: &Wanted) -> Result<(), ApiError> {
+pub(super) fn check(headers: &HeaderMap, wanted: &Wanted) -> Result<(), ApiError> {
     let is_skep = headers.get(HOST).is_some_and(|host| host == "skep") && headers.contains_key("skep-user");
     let has_manifests = !wanted.objects.is_empty() || wanted.namespaces.is_some();
     let is_from_compose = !(wanted.services.is_empty() || has_manifests || wanted.is_rollback || wanted.is_amendment);

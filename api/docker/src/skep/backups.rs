@@ -14,11 +14,12 @@ use crate::error::ApiError;
 use crate::extract::{Flag, Json, Query};
 use crate::state::App;
 
-pub(crate) fn routes() -> Router<App> {
+pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/backup-targets", get(targets).post(add_target))
         .route("/skep/backup-targets/{name}", delete(remove_target))
         .route("/skep/backup-targets/{name}/password", get(password))
+        .route("/skep/cluster/backup", get(backup))
         .route("/skep/cluster/backups", get(of_state).post(back_up_state))
         .route("/skep/cluster/backups/resume", post(resume))
         .route("/skep/cluster/backups/{id}", delete(remove_of_state))
@@ -64,6 +65,11 @@ async fn password(app: App, Path(name): Path<String>) -> Result<axum::Json<Targe
     let target = cluster.backup_targets.iter().find(|target| target.name == name);
     let target = target.ok_or(ControlError::NotFound { kind: "backup target", reference: name })?;
     Ok(axum::Json(TargetPassword { password: target.password.clone() }))
+}
+
+/// `GET /skep/cluster/backup`: the cluster's whole state with all keys (`skep cluster backup`).
+async fn backup(app: App) -> Result<Vec<u8>, ApiError> {
+    Ok(app.control()?.backup().await?)
 }
 
 /// `GET /skep/cluster/backups`: the backups of the managers' state in a target.
