@@ -13,7 +13,7 @@ use skep_manifest::{Disk, Input, Options};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::release::State;
-use skep_stack::settings::Values;
+use skep_stack::settings::{self, SettingsChange, Values};
 use skep_stack::{Amendment, Answer, Request, Revision, Rollback, StackError, Unattended};
 
 use crate::program::duration;
@@ -80,10 +80,15 @@ impl Shell {
 
     /// `skep env set` and `unset`.
     pub async fn change_variable(&self, name: &str, value: Option<&str>) -> anyhow::Result<Output> {
-        self.edit_stack(|stack| match value {
-            Some(value) => drop(stack.variables.insert(name.into(), Confidential(value.into()))),
-            None => drop(stack.variables.remove(name)),
-        })?;
+        let mut change = SettingsChange::default();
+        if let Some(value) = value {
+            change.set.insert(name.into(), Confidential(value.into()));
+        } else {
+            change.unset.insert(name.into());
+        }
+        if let Err(error) = settings::change(&*self.cluster, STACK, &change).await {
+            return Ok(vec![format!("error: {error}")]);
+        }
         let Amendment { request, unused, warnings } = match self.stacks.amendment(STACK).await {
             Ok(amendment) => amendment,
             Err(error) => return Ok(vec![format!("error: {error}")]),

@@ -3,6 +3,7 @@
 mod apply;
 mod cluster;
 mod containers;
+mod control;
 mod disks;
 mod journal;
 mod machine;

@@ -189,7 +189,7 @@ impl Shell {
         })
     }
 
-    pub fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
+    fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
         let state = self.cluster.state();
         let path = Stack::path(STACK);
         let mut stack = state.stack(STACK)?;
