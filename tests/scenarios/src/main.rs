@@ -8,6 +8,7 @@ mod disks;
 mod journal;
 mod machine;
 mod program;
+mod routes;
 mod script;
 mod shell;
 mod show;

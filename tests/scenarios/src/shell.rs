@@ -159,6 +159,7 @@ impl Shell {
             ["skep", "stack", "history"] => self.history().await?,
             ["skep", "stack", "ps"] => self.tasks(false),
             ["skep", "stack", "ps", "--nodes"] => self.tasks(true),
+            ["skep", "route", "ls"] => self.routes(),
             ["skep", "doctor"] => self.findings(),
             ["skep", "stack", "protection"] => self.protection(),
             ["volumes"] => self.volumes(),
@@ -212,6 +213,7 @@ impl Shell {
             }
             ["skep", "service", "rollback", service] => self.update(service, |update| update.rollback = true),
             ["skep", "service", "rm", service] => self.remove(&in_stack(service)),
+            ["skep", "route", "rm", address] => self.remove_route(address),
             ["skep", "stack", "rm"] => {
                 self.stacks.cancel(STACK).await?;
                 self.remove_stack()
