@@ -17,7 +17,7 @@ use skep_stack::settings::{self, SettingsChange, Values};
 use skep_stack::{Amendment, Answer, Request, Revision, Rollback, StackError, Unattended};
 
 use crate::program::duration;
-use crate::shell::{Output, STACK, Shell};
+use crate::shell::{Output, PROJECT, Shell};
 
 /// The client's flags of the same names.
 #[derive(Parser)]
@@ -59,11 +59,11 @@ pub enum Source {
 
 impl Shell {
     pub async fn apply(&self, source: Source, flags: ApplyFlags) -> anyhow::Result<Output> {
-        let revisions = self.stacks.revisions(STACK).await?;
+        let revisions = self.stacks.revisions(&self.stack()).await?;
         let mut output = Vec::new();
         let no_prune = flags.no_prune || matches!(source, Source::Swarm(_));
         let prune = How::of_flags(flags.force, flags.prune, no_prune).prune;
-        match self.request(source, &flags, self.stacks.values(STACK).await?, &revisions, &mut output) {
+        match self.request(source, &flags, self.stacks.values(&self.stack()).await?, &revisions, &mut output) {
             Ok(request) => self.release(request, prune, &flags, output).await,
             Err(why) => Ok(vec![format!("error: {why}")]),
         }
@@ -72,7 +72,8 @@ impl Shell {
     /// `skep stack rollback`.
     pub async fn roll_back(&self, flags: ApplyFlags) -> anyhow::Result<Output> {
         let prune = How::of_flags(flags.force, flags.prune, flags.no_prune).prune;
-        match self.stacks.rollback(STACK, Rollback { revision: flags.revision, keep_secrets: false }).await {
+        let rollback = Rollback { revision: flags.revision, keep_secrets: false };
+        match self.stacks.rollback(&self.stack(), rollback).await {
             Ok(request) => self.release(request, prune, &flags, Vec::new()).await,
             Err(error) => Ok(vec![format!("error: {error}")]),
         }
@@ -86,10 +87,10 @@ impl Shell {
         } else {
             change.unset.insert(name.into());
         }
-        if let Err(error) = settings::change(&*self.cluster, STACK, &change).await {
+        if let Err(error) = settings::change(&*self.cluster, &self.stack(), &change).await {
             return Ok(vec![format!("error: {error}")]);
         }
-        let Amendment { request, unused, warnings } = match self.stacks.amendment(STACK).await {
+        let Amendment { request, unused, warnings } = match self.stacks.amendment(&self.stack()).await {
             Ok(amendment) => amendment,
             Err(error) => return Ok(vec![format!("error: {error}")]),
         };
@@ -127,8 +128,8 @@ impl Shell {
         output.extend(refusals.iter().map(|refusal| format!("refused: {}", refusal.message)));
         let Some(accepted) = accepted else { return Ok(output) };
         if accepted.apply.is_some() {
-            let progress =
-                self.stacks.progress(STACK, accepted.apply, flags.timeout).await?.context("it has no record")?;
+            let progress = self.stacks.progress(&self.stack(), accepted.apply, flags.timeout).await?;
+            let progress = progress.context("it has no record")?;
             output.extend(progress.failures.iter().map(|failure| format!("incomplete: {failure}")));
         }
         if accepted.release.is_some() && !flags.detach {
@@ -156,12 +157,21 @@ impl Shell {
             let text = self.files.get(name).ok_or_else(|| format!("there is no file {name}"))?.clone();
             Ok(Input { name: name.clone(), text, directory: self.directory.clone() })
         };
-        let inputs: Vec<Input> = flags.file.iter().map(input).collect::<Result<_, String>>()?;
+        let mut files = flags.file.clone();
+        let mut own_environment = self.environment.clone();
+        if let Some(own) = &mut own_environment {
+            let own_file = format!("compose.{}.yml", own.suffix());
+            own.has_override = self.files.contains_key(&own_file);
+            if own.has_override {
+                files.push(own_file);
+            }
+        }
+        let inputs: Vec<Input> = files.iter().map(input).collect::<Result<_, String>>()?;
         let directory = self.directory.clone();
         let profiles = flags.profile.clone();
         let options =
-            Options { stack: Some(STACK.into()), directory, environment, profiles, is_swarm, ..Options::default() };
-        let options = Options { stored: values.variables, domain: values.domain, ..options };
+            Options { stack: Some(PROJECT.into()), directory, environment, profiles, is_swarm, ..Options::default() };
+        let options = Options { stored: values.variables, domain: values.domain, own_environment, ..options };
         let mut stack = skep_manifest::read(&inputs, &options, self).map_err(|problems| problems.to_string())?;
         if !flags.service.is_empty() {
             stack.select(&flags.service).map_err(|error| error.to_string())?;
@@ -171,7 +181,7 @@ impl Shell {
             checkout.is_pushed = is_commit;
         });
         output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));
-        let request = Request::of(&stack, flags.file.join(", "), revisions.last());
+        let request = Request::of(&stack, files.join(", "), revisions.last());
         Ok(Request { unattended: is_commit.then(Unattended::default), ..request })
     }
 
@@ -180,14 +190,14 @@ impl Shell {
         let mut settled = self.cluster.settled.subscribe();
         let deadline = tokio::time::Instant::now() + timeout;
         let number = loop {
-            let all = self.stacks.releases(STACK).await?;
+            let all = self.stacks.releases(&self.stack()).await?;
             let release = all.iter().rfind(|one| number.is_none_or(|number| one.number == number));
             let release = release.context("there is no release")?;
             if !release.state.is_open() || tokio::time::timeout_at(deadline, settled.changed()).await.is_err() {
                 break release.number;
             }
         };
-        let status = self.stacks.release(STACK, number).await?;
+        let status = self.stacks.release(&self.stack(), number).await?;
         let troubled = status.services.iter().filter(|one| !(one.is_ready() && one.trouble.is_empty()));
         let troubled = troubled.map(|one| format!("service {}: {}", one.name, one.summary()));
         Ok(match &status.state {
@@ -195,7 +205,7 @@ impl Shell {
             State::Running | State::Undoing(_) => troubled.chain(["the release continues".into()]).collect(),
             State::Superseded { by_revision, .. } => vec![format!("revision {by_revision} has replaced the release")],
             State::Undone(failure) | State::Failed(failure) => {
-                [format!("failed: {failure}")].into_iter().chain(failure.outcome(STACK)).collect()
+                [format!("failed: {failure}")].into_iter().chain(failure.outcome(&self.stack())).collect()
             }
         })
     }

@@ -18,6 +18,7 @@ use skep_io::thread::Workers;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::Stored;
 use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::wanted::sources::Environment;
 use skep_proto::model::{Availability, Labels, ServiceMode};
 use skep_stack::Stacks;
 
@@ -28,8 +29,8 @@ use crate::machine::Machines;
 use crate::program::duration;
 use crate::script::{Script, Step};
 
-/// The name of every scenario's stack, and of the folder with its files.
-pub const STACK: &str = "shop";
+/// The name of every scenario's project, of its stack for production, and of the folder with its files.
+pub const PROJECT: &str = "shop";
 const USUAL_NODES: &str = "m1 m2 m3";
 /// The time for a command's first effects, before the next step.
 const TYPING: Duration = Duration::from_secs(1);
@@ -41,6 +42,8 @@ pub struct Shell {
     pub machines: Arc<Machines>,
     pub stacks: Stacks,
     pub directory: PathBuf,
+    /// The `-e` of the present step; `None` for production.
+    pub environment: Option<Environment>,
     /// The content of the files by their names. Each directory has the same ones.
     pub files: BTreeMap<String, String>,
 }
@@ -55,12 +58,13 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
     let cluster = Arc::new(Cluster::new());
     let machines = Arc::new(Machines::start(&nodes, &cluster));
     let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
-    let directory = PathBuf::from("/home").join(STACK);
+    let directory = PathBuf::from("/home").join(PROJECT);
     let mut shell = Shell {
         cluster: Arc::clone(&cluster),
         machines: Arc::clone(&machines),
         stacks,
         directory,
+        environment: None,
         files: BTreeMap::new(),
     };
     let steps = async {
@@ -97,14 +101,16 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
 
 impl Shell {
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
+        self.environment = None;
         match step.line.split(' ').collect::<Vec<_>>()[..] {
             ["nodes", ..] => bail!("`nodes` must be the first step"),
             ["image", ..] => self.machines.programs.lock().add(&step.line["image ".len()..])?,
             ["$", ref words @ ..] => {
                 let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
-                let command = &words[variables.len()..];
+                let mut command = words[variables.len()..].to_vec();
+                self.environment = take_environment(&mut command)?;
                 let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-                return self.command(command, variables).await;
+                return self.command(&command, variables).await;
             }
             ref words => {
                 self.event(words)?;
@@ -119,7 +125,7 @@ impl Shell {
             [node, "loses", "power"] => self.machines.named(node)?.lose_power(),
             ["the", "node", "of", service, "loses", "power"] => {
                 let state = self.cluster.state();
-                let service = state.service_named(&in_stack(service)).context("there is no such service")?;
+                let service = state.service_named(&self.in_stack(service)).context("there is no such service")?;
                 let node =
                     state.tasks_of(service.id).into_iter().find(|task| task.is_ready()).and_then(|task| task.node);
                 self.machines.all.iter().find(|one| Some(one.id) == node).context("it has no ready task")?.lose_power();
@@ -163,7 +169,7 @@ impl Shell {
             ["skep", "doctor"] => self.findings(),
             ["skep", "stack", "protection"] => self.protection(),
             ["volumes"] => self.volumes(),
-            ["env", service] => self.variables(&in_stack(service))?,
+            ["env", service] => self.variables(&self.in_stack(service))?,
             ["journal", ref services @ ..] => {
                 let services: Vec<_> =
                     services.iter().map(|name| self.existing(name)).collect::<anyhow::Result<_>>()?;
@@ -192,8 +198,8 @@ impl Shell {
 
     fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
         let state = self.cluster.state();
-        let path = Stack::path(STACK);
-        let mut stack = state.stack(STACK)?;
+        let path = Stack::path(&self.stack());
+        let mut stack = state.stack(&self.stack())?;
         edit(&mut stack);
         let draft = Draft::new(state.document(&path).as_deref(), path, stack.content());
         self.cluster.change(|world| world.execute(Write::Put(draft).into()))
@@ -212,10 +218,10 @@ impl Shell {
                 self.update(service, |update| update.spec.task.containers[0].image = image.into())
             }
             ["skep", "service", "rollback", service] => self.update(service, |update| update.rollback = true),
-            ["skep", "service", "rm", service] => self.remove(&in_stack(service)),
+            ["skep", "service", "rm", service] => self.remove(&self.in_stack(service)),
             ["skep", "route", "rm", address] => self.remove_route(address),
             ["skep", "stack", "rm"] => {
-                self.stacks.cancel(STACK).await?;
+                self.stacks.cancel(&self.stack()).await?;
                 self.remove_stack()
             }
             ["skep", "stack", "files", "reset", _] => {
@@ -233,19 +239,34 @@ impl Shell {
                 self.cluster.change(|world| world.update_node(id, |node| node.spec.availability = availability));
                 Ok(())
             }
+            ["skep", "gateway", "update", "--domain", domain] => {
+                self.cluster.change(|world| {
+                    world.update_cluster(|cluster| cluster.gateway.get_or_insert_default().domain = domain.into());
+                });
+                Ok(())
+            }
             _ => bail!("there is no such command: see README.md"),
         })
     }
 
+    /// The stack that the present step is about.
+    pub fn stack(&self) -> String {
+        self.environment.as_ref().map_or_else(|| PROJECT.to_owned(), |environment| environment.stack(PROJECT))
+    }
+
+    fn in_stack(&self, service: &str) -> String {
+        format!("{}_{service}", self.stack())
+    }
+
     /// The name of a service in the cluster. A typing error must not be recorded as a result.
     fn existing(&self, service: &str) -> anyhow::Result<String> {
-        let name = in_stack(service);
+        let name = self.in_stack(service);
         ensure!(self.cluster.state().service_named(&name).is_some(), "there is no service {service}");
         Ok(name)
     }
 
     fn end(&self, service: &str, code: i32, cause: Cause) -> anyhow::Result<()> {
-        let ended = self.machines.all.iter().map(|one| one.engine.end_all(Some(&in_stack(service)), code, cause));
+        let ended = self.machines.all.iter().map(|one| one.engine.end_all(Some(&self.in_stack(service)), code, cause));
         ensure!(ended.sum::<usize>() > 0, "no container of {service} runs");
         Ok(())
     }
@@ -253,7 +274,7 @@ impl Shell {
     fn update(&self, service: &str, change: impl FnOnce(&mut ServiceUpdate)) -> Result<(), ControlError> {
         self.cluster.change(|world| {
             world.commit(|state, _| {
-                let old = services::find(state, &in_stack(service))?;
+                let old = services::find(state, &self.in_stack(service))?;
                 let mut update = ServiceUpdate::new(old.meta.version, old.spec.clone());
                 change(&mut update);
                 services::update(None, &old, update, state)
@@ -270,7 +291,8 @@ impl Shell {
     /// As Docker's clients do, by the stack's label.
     fn remove_stack(&self) -> Result<(), ControlError> {
         let state = self.cluster.state();
-        let is_own = |labels: &Labels| labels.get(STACK_LABEL).is_some_and(|stack| stack == STACK);
+        let stack = self.stack();
+        let is_own = |labels: &Labels| labels.get(STACK_LABEL) == Some(&stack);
         for service in state.services().iter().filter(|one| is_own(&one.spec.annotations.labels)) {
             self.remove(&service.spec.annotations.name)?;
         }
@@ -282,15 +304,19 @@ impl Shell {
         let networks = networks.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveNetwork(one.id)));
         let mut own = secrets.chain(configs).chain(networks).filter(|(labels, _)| is_own(labels));
         own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))?;
-        while let Some(one) = ShownConfig::all(&*self.cluster.state(), Some(STACK)).pop() {
+        while let Some(one) = ShownConfig::all(&*self.cluster.state(), Some(stack.as_str())).pop() {
             self.cluster.change(|world| world.execute(one.removal().into()))?;
         }
         Ok(())
     }
 }
 
-fn in_stack(service: &str) -> String {
-    format!("{STACK}_{service}")
+/// Removes `-e NAME` from a command.
+fn take_environment(words: &mut Vec<&str>) -> anyhow::Result<Option<Environment>> {
+    let Some(at) = words.iter().position(|word| *word == "-e") else { return Ok(None) };
+    words.remove(at);
+    ensure!(at < words.len(), "write -e NAME");
+    Ok(Some(Environment { name: words.remove(at).into(), has_override: false }))
 }
 
 /// Ids change with the order in which they are drawn, which is no rule.

@@ -11,11 +11,11 @@ use skep_observe::overview::Overview;
 use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{Task, TaskState};
 
-use crate::shell::{Output, STACK, Shell};
+use crate::shell::{Output, Shell};
 
 impl Shell {
     pub async fn history(&self) -> anyhow::Result<Output> {
-        let revisions = self.stacks.revisions(STACK).await?;
+        let revisions = self.stacks.revisions(&self.stack()).await?;
         Ok(revisions.iter().map(|one| format!("{}: {} ({})", one.number, one.status(), one.summary)).collect())
     }
 
@@ -64,7 +64,7 @@ impl Shell {
     }
 
     pub fn protection(&self) -> Output {
-        let exposure = Exposure::of(&*self.cluster.state(), STACK);
+        let exposure = Exposure::of(&*self.cluster.state(), &self.stack());
         let now = self.cluster.now();
         exposure.data.iter().map(|one| format!("{} on {}: {}", one.name, one.node, one.loss_with_node(now))).collect()
     }
