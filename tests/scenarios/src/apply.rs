@@ -39,6 +39,8 @@ pub struct ApplyFlags {
     #[arg(long)]
     no_prune: bool,
     #[arg(long)]
+    keep_secrets: bool,
+    #[arg(long)]
     accept_loss: Vec<String>,
     #[arg(long)]
     service: Vec<String>,
@@ -72,7 +74,7 @@ impl Shell {
     /// `skep stack rollback`.
     pub async fn roll_back(&self, flags: ApplyFlags) -> anyhow::Result<Output> {
         let prune = How::of_flags(flags.force, flags.prune, flags.no_prune).prune;
-        let rollback = Rollback { revision: flags.revision, keep_secrets: false };
+        let rollback = Rollback { revision: flags.revision, keep_secrets: flags.keep_secrets };
         match self.stacks.rollback(&self.stack(), rollback).await {
             Ok(request) => self.release(request, prune, &flags, Vec::new()).await,
             Err(error) => Ok(vec![format!("error: {error}")]),

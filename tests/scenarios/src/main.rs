@@ -10,6 +10,7 @@ mod machine;
 mod program;
 mod routes;
 mod script;
+mod secrets;
 mod shell;
 mod show;
 

@@ -180,6 +180,8 @@ impl Shell {
                 let is_down = self.cluster.journal.lock().was_interrupted(&service);
                 vec![if is_down { "for a time, no container listened" } else { "none" }.into()]
             }
+            ["skep", "secret", "encrypt", "--stack", stack, file] => self.encrypt(stack, file).await?,
+            ["secrets", service] => self.secrets_of(&self.existing(service)?)?,
             ["cd", directory] => {
                 self.directory = directory.into();
                 Vec::new()
