@@ -61,8 +61,14 @@ pub enum Source {
 
 impl Shell {
     pub async fn apply(&self, source: Source, flags: ApplyFlags) -> anyhow::Result<Output> {
-        let revisions = self.stacks.revisions(&self.stack()).await?;
         let mut output = Vec::new();
+        if !flags.dry_run {
+            match self.open_preview().await {
+                Ok(notes) => output.extend(notes),
+                Err(error) => return Ok(vec![format!("error: {error}")]),
+            }
+        }
+        let revisions = self.stacks.revisions(&self.stack()).await?;
         let no_prune = flags.no_prune || matches!(source, Source::Swarm(_));
         let prune = How::of_flags(flags.force, flags.prune, no_prune).prune;
         match self.request(source, &flags, self.stacks.values(&self.stack()).await?, &revisions, &mut output) {

@@ -7,6 +7,7 @@ mod control;
 mod disks;
 mod journal;
 mod machine;
+mod previews;
 mod program;
 mod routes;
 mod script;

@@ -161,6 +161,8 @@ impl Shell {
                 self.change_variable(name, Some(value)).await?
             }
             ["skep", "env", "unset", name] => self.change_variable(name, None).await?,
+            ["skep", "preview", "set", ref rest @ ..] => self.configure_previews(rest).await?,
+            ["skep", "preview", "ls"] => self.previews()?,
             ["verdict"] => self.verdict(None, Duration::from_hours(1)).await?,
             ["skep", "stack", "history"] => self.history().await?,
             ["skep", "stack", "ps"] => self.tasks(false),
