@@ -3,11 +3,15 @@
 mod apply;
 mod cluster;
 mod containers;
+mod control;
 mod disks;
 mod journal;
 mod machine;
+mod previews;
 mod program;
+mod routes;
 mod script;
+mod secrets;
 mod shell;
 mod show;
 
