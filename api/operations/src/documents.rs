@@ -2,7 +2,7 @@
 
 use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::Stored;
 use skep_proto::model::kube::namespace::Namespace;
@@ -15,7 +15,7 @@ enum Write {
 }
 
 /// # Errors
-/// When there is no such document or it can be read, and those of [`skep_backend::Documents::remove_document`].
+/// When there is no such document or it can be read, and those of [`Documents::remove_document`].
 pub async fn discard(control: &dyn ControlPlane, path: &str) -> Result<(), ControlError> {
     let write = decide(&*control.current_state().await?, path)?;
     match write {
@@ -47,7 +47,7 @@ fn decide(state: &dyn ClusterState, path: &str) -> Result<Write, ControlError> {
 /// # Errors
 /// Those of `next` and of the write, and for a document that cannot be read.
 pub async fn change<T: Stored + Clone + PartialEq>(
-    control: &dyn ControlPlane,
+    control: &dyn Documents,
     (namespace, name): (&str, &str),
     next: impl Fn(Option<T>) -> Result<T, ControlError>,
 ) -> Result<T, ControlError> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
@@ -81,7 +81,7 @@ pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackErro
 ///
 /// # Errors
 /// For an invalid change.
-pub async fn change(control: &dyn ControlPlane, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
+pub async fn change(control: &dyn Documents, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
     if change.is_empty() {
         return Ok(());
     }

@@ -3,7 +3,6 @@
 mod apply;
 mod cluster;
 mod containers;
-mod control;
 mod disks;
 mod journal;
 mod machine;

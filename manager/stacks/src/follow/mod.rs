@@ -15,7 +15,7 @@ mod verdict;
 
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents::change;
 use skep_proto::model::Version;
@@ -143,7 +143,7 @@ pub async fn retry(control: &dyn ControlPlane, stack: &str, retry: Retry) -> Res
 ///
 /// # Errors
 /// When the stack follows no repository.
-pub async fn wake(control: &dyn ControlPlane, stack: &str) -> Result<(), ControlError> {
+pub async fn wake(control: &dyn Documents, stack: &str) -> Result<(), ControlError> {
     let next = |stored: Option<Follow>| {
         let follow = stored.ok_or_else(|| not_followed(stack))?;
         Ok(Follow { requests: follow.requests + 1, ..follow })

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_operations::documents;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::repository::Confidential;
@@ -47,7 +47,7 @@ use crate::{StackError, is_stack_name};
 ///
 /// # Errors
 /// When the preview has no place, and when its data cannot be copied. The call can be repeated.
-pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>, StackError> {
+pub async fn open(control: &dyn Documents, stack: &str) -> Result<Vec<String>, StackError> {
     let project = if is_stack_name(stack) { project_of(stack) } else { None };
     let Some(project) = project else {
         return Err(StackError::Invalid(format!("{stack:?} is not the name of a preview")));
@@ -130,7 +130,7 @@ fn inherited(state: &dyn ClusterState, from: &str) -> Result<Variables, StackErr
 }
 
 /// A copy that has failed earlier is made again.
-async fn copy_data(control: &dyn ControlPlane, stack: &str, from: &str) -> Result<(), StackError> {
+async fn copy_data(control: &dyn Documents, stack: &str, from: &str) -> Result<(), StackError> {
     let begin = |stored: Option<Points>| {
         let mut points = stored.unwrap_or_default();
         if points.running().is_none() && points.job.as_ref().is_none_or(|job| job.error.is_some()) {
@@ -170,7 +170,7 @@ pub(crate) fn stacks(state: &dyn ClusterState, project: &str) -> BTreeSet<String
 
 /// Does nothing for a stack that is no preview.
 pub(crate) async fn update(
-    control: &dyn ControlPlane,
+    control: &dyn Documents,
     stack: &str,
     next: impl Fn(&mut Preview) + Sync,
 ) -> Result<(), StackError> {
@@ -183,7 +183,7 @@ pub(crate) async fn update(
 }
 
 async fn change(
-    control: &dyn ControlPlane,
+    control: &dyn Documents,
     project: &str,
     next: impl Fn(&mut Previews) -> Result<(), String> + Sync,
 ) -> Result<Previews, StackError> {

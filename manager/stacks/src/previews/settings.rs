@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, Documents};
 use skep_proto::model::follow::Follow;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::Stack;
@@ -37,7 +37,7 @@ pub struct SettingsChange {
 ///
 /// # Errors
 /// For invalid settings.
-pub async fn configure(control: &dyn ControlPlane, project: &str, change: &SettingsChange) -> Result<(), StackError> {
+pub async fn configure(control: &dyn Documents, project: &str, change: &SettingsChange) -> Result<(), StackError> {
     if !is_stack_name(project) || project.len() > MAX_PROJECT || project_of(&stack_name(project, "1")) != Some(project)
     {
         return Err(StackError::Invalid(format!(

@@ -9,7 +9,7 @@ mod variables;
 use age::{AgeError, Encrypted};
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, Documents};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents::change;
 use skep_proto::model::FileKind;
@@ -57,7 +57,7 @@ pub fn is_encrypted(content: &[u8]) -> bool {
 ///
 /// # Errors
 /// For an invalid name, and when the key cannot be read or stored.
-pub async fn recipient(control: &dyn ControlPlane, stack: &str) -> Result<Recipient, StackError> {
+pub async fn recipient(control: &dyn Documents, stack: &str) -> Result<Recipient, StackError> {
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
