@@ -174,6 +174,7 @@ mod tests {
             "/skep/stacks/shop/revisions",
             "/skep/stacks/shop/export",
             "/skep/stacks/shop/rollback",
+            "/skep/removals/shop",
             "/skep/cluster/backup",
             "/containers/abc/json/../archive",
             "/containers/abc/top?ps_args=auxeww",

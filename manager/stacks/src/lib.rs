@@ -3,6 +3,7 @@
 //! ```text
 //! skep apply, dashboard -> stacks.rs -> apply/:     admits, gathers, decides, completes and writes
 //!                                       planner.rs: on the leader, asks the core for the verdict and the undo
+//! skep stack rm, skep down, the end of a preview -> removal/
 //! ```
 
 mod amendment;
@@ -24,6 +25,7 @@ pub mod previews;
 pub mod protection;
 mod pulls;
 pub mod release;
+pub mod removal;
 pub mod revisions;
 mod rollback;
 pub mod sealed;

@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane, Documents};
+use skep_backend::{ControlError, Documents};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::Labels;
+use skep_proto::model::document::Kind;
 use skep_proto::model::stack::rights::Rights;
 use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::variables::Variables;
 use skep_proto::model::stack::{NAME, Stack};
 
-use crate::{StackError, follow};
+use crate::StackError;
+use crate::removal::remove_documents;
 
 /// Of all names and values. The stack's document must keep room for the record of its storage.
 const MAX_BYTES: usize = 128 << 10;
@@ -99,14 +101,13 @@ pub async fn change(control: &dyn Documents, stack: &str, change: &SettingsChang
 ///
 /// # Errors
 /// Those of the store.
-pub async fn end(control: &dyn ControlPlane, stack: &str) -> Result<bool, StackError> {
-    if crate::previews::end(control, stack).await? {
+pub async fn end(control: &dyn Documents, stack: &str) -> Result<bool, StackError> {
+    let is_preview = control.current_state().await?.preview(stack)?.is_some();
+    if is_preview {
+        crate::previews::update(control, stack, |preview| preview.is_ending = true).await?;
         return Ok(true);
     }
-    let has_followed = match follow::unfollow(control, stack).await {
-        Err(StackError::NotFound(_) | StackError::Control(ControlError::NotFound { .. })) => false,
-        ended => ended.map(|()| true)?,
-    };
+    let has_followed = remove_documents(control, stack, &[Kind::Follow]).await?;
     // A document that cannot be read is a finding, and must not prevent the removal.
     let present = control.current_state().await?.stack(stack).unwrap_or_default();
     if ended(present.clone()) == present {
@@ -130,7 +131,7 @@ fn ended(mut stack: Stack) -> Stack {
 ///
 /// # Errors
 /// Those of the store.
-pub async fn end_with_last_revision(control: &dyn ControlPlane, labels: &Labels) -> Result<(), StackError> {
+pub async fn end_with_last_revision(control: &dyn Documents, labels: &Labels) -> Result<(), StackError> {
     if !labels.contains_key(REVISION_LABEL) {
         return Ok(());
     }

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
+use skep_backend::RemoteError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::awaited_ports::Page;
 use skep_proto::model::container::{Healthcheck, MountKind};
@@ -67,6 +68,16 @@ impl Engine {
 
     pub fn uses(&self, volume: &str) -> bool {
         self.runs.lock().values().any(|run| volumes_of(&run.unit).any(|(name, _)| name == volume))
+    }
+
+    pub fn remove_volume(&self, name: &str) -> Result<(), RemoteError> {
+        if self.uses(name) {
+            return Err(RemoteError::Refused(format!("remove {name}: volume is in use")));
+        }
+        self.volumes.lock().remove(name);
+        let names = self.volumes.lock().keys().cloned().collect();
+        self.cluster.change(|world| world.update_node(self.id, |node| node.description.local_volumes = names));
+        Ok(())
     }
 
     /// The open ports in the network namespace of each running container.

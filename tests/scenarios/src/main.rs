@@ -8,6 +8,7 @@ mod journal;
 mod machine;
 mod previews;
 mod program;
+mod removal;
 mod routes;
 mod script;
 mod secrets;

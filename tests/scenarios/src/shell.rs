@@ -9,17 +9,15 @@ use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use skep_agent::executor::Cause;
 use skep_backend::control::ServiceUpdate;
-use skep_backend::release::as_configs::ShownConfig;
 use skep_backend::stacks::Draft;
 use skep_backend::stacks::Step as Write;
 use skep_backend::{ControlError, Documents};
 use skep_core::admission::services;
 use skep_io::thread::Workers;
-use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::Stored;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::wanted::sources::Environment;
-use skep_proto::model::{Availability, Labels, ServiceMode};
+use skep_proto::model::{Availability, ServiceMode};
 use skep_stack::Stacks;
 
 use crate::apply::{ApplyFlags, Source};
@@ -184,6 +182,11 @@ impl Shell {
             }
             ["skep", "secret", "encrypt", "--stack", stack, file] => self.encrypt(stack, file).await?,
             ["secrets", service] => self.secrets_of(&self.existing(service)?)?,
+            ["skep", "stack", "rm"] | ["skep", "down"] | ["skep", "down", "--volumes"] => {
+                let removed = self.remove_stack(words.contains(&"--volumes")).await;
+                tokio::time::sleep(TYPING).await;
+                removed.unwrap_or_else(|error| vec![format!("error: {error}")])
+            }
             ["cd", directory] => {
                 self.directory = directory.into();
                 Vec::new()
@@ -224,10 +227,6 @@ impl Shell {
             ["skep", "service", "rollback", service] => self.update(service, |update| update.rollback = true),
             ["skep", "service", "rm", service] => self.remove(&self.in_stack(service)),
             ["skep", "route", "rm", address] => self.remove_route(address),
-            ["skep", "stack", "rm"] => {
-                self.stacks.cancel(&self.stack()).await?;
-                self.remove_stack()
-            }
             ["skep", "stack", "files", "reset", _] => {
                 let next = self.cluster.state().index() + 1;
                 self.edit_stack(|stack| stack.emptied_at = next)
@@ -286,32 +285,11 @@ impl Shell {
         })
     }
 
-    fn remove(&self, name: &str) -> Result<(), ControlError> {
+    /// Removes a service by its name or its id.
+    pub fn remove(&self, name: &str) -> Result<(), ControlError> {
         self.cluster.change(|world| {
             world.commit(|state, rng| services::remove_for_client(&*services::find(state, name)?, state, rng))
         })
-    }
-
-    /// As Docker's clients do, by the stack's label.
-    fn remove_stack(&self) -> Result<(), ControlError> {
-        let state = self.cluster.state();
-        let stack = self.stack();
-        let is_own = |labels: &Labels| labels.get(STACK_LABEL) == Some(&stack);
-        for service in state.services().iter().filter(|one| is_own(&one.spec.annotations.labels)) {
-            self.remove(&service.spec.annotations.name)?;
-        }
-        let secrets = state.secrets();
-        let configs = state.configs();
-        let networks = state.networks();
-        let secrets = secrets.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveSecret(one.id)));
-        let configs = configs.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveConfig(one.id)));
-        let networks = networks.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveNetwork(one.id)));
-        let mut own = secrets.chain(configs).chain(networks).filter(|(labels, _)| is_own(labels));
-        own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))?;
-        while let Some(one) = ShownConfig::all(&*self.cluster.state(), Some(stack.as_str())).pop() {
-            self.cluster.change(|world| world.execute(one.removal().into()))?;
-        }
-        Ok(())
     }
 }
 

@@ -14,6 +14,7 @@ mod images;
 mod logins;
 mod old_client;
 mod previews;
+mod removals;
 mod sent_files;
 mod services;
 mod snapshots;
@@ -39,6 +40,7 @@ pub(crate) fn router(app: App) -> Router {
         .merge(images::routes())
         .merge(logins::routes())
         .merge(previews::routes())
+        .merge(removals::routes())
         .merge(sent_files::routes())
         .merge(services::routes())
         .merge(snapshots::routes())

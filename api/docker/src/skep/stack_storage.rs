@@ -46,7 +46,7 @@ async fn remove(
             "a token that is limited to stacks deletes no storage: ask an admin".to_owned(),
         ));
     }
-    inventory::remove(&app.backend, &stack, &query.storage).await?;
+    inventory::remove(&*app.control()?, &app.backend, &stack, &query.storage).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

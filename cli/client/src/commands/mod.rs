@@ -44,6 +44,7 @@ mod servers;
 mod service;
 mod stack;
 mod stack_files;
+mod stack_removal;
 mod stack_storage;
 mod swarm;
 mod swarm_settings;

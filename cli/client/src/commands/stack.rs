@@ -1,37 +1,24 @@
 //! `skep stack`.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use http::Method;
-use serde::de::DeserializeOwned;
 use skep_docker_json::stack::RevisionJson;
-use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
-use skep_docker_json::types::swarm::File;
-use skep_docker_json::visible::REVISION_LABEL;
 use skep_io::task::boxed;
 use skep_manifest::stack::STACK_LABEL;
+use skep_stack::removal::RemovalRequest;
 use skep_stack::{CANCELLED, Revision, Rollback};
-use tokio::time::Instant;
 
 use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
 use super::history::{Subject, failures, load, logs};
 use super::service::print_services;
-use super::{TaskFlags, TasksOf, filter_pairs, filters};
-use crate::client::{Client, is_not_found};
+use super::{TaskFlags, TasksOf, filter_pairs, filters, stack_removal};
+use crate::client::Client;
 use crate::commands::project::StackName;
-use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::table::Table;
-
-/// How long to repeat the removal of an object while tasks that use it are stopping.
-const IN_USE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Removals of services at a time.
-const MAX_PARALLEL: usize = 16;
 
 /// Create, inspect and remove stacks
 #[derive(Debug, Args)]
@@ -222,7 +209,9 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Follow(action) => super::follow::run(action, client).await?,
         Action::Rm { stacks } => {
             for stack in &stacks {
-                ensure!(remove(client, stack).await?, "nothing found in stack: {stack}");
+                let plan = stack_removal::plan(client, stack, false).await?;
+                let answer = stack_removal::remove(client, stack, &plan, &RemovalRequest::default()).await?;
+                ensure!(answer.is_found, "nothing found in stack: {stack}");
             }
             super::service::advise_of_kept_logs();
         }
@@ -303,73 +292,4 @@ pub async fn services_of(client: &Client, stack: &str, filter: &[String]) -> any
     let services: Vec<Service> = client.get(&format!("/services?status=true&filters={}", filters(&wanted))).await?;
     anyhow::ensure!(!services.is_empty(), "nothing found in stack: {stack}");
     Ok(services)
-}
-
-async fn labelled<T: DeserializeOwned>(client: &Client, path: &str, stack: &str) -> anyhow::Result<Vec<T>> {
-    client.get(&format!("{path}filters={}", filters(&[("label", &[format!("{STACK_LABEL}={stack}")])]))).await
-}
-
-/// Returns whether there was anything to remove.
-pub async fn remove(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    // Otherwise the leader would continue to create what is removed here.
-    let has_followed = super::follow::forget(client, stack).await?;
-    cluster::cancel(client, stack).await?;
-    let services = labelled::<Service>(client, "/services?", stack).await?;
-    let networks = labelled::<Network>(client, "/networks?", stack).await?;
-    let mut files = Vec::new();
-    for (word, path) in [("secret", "/secrets"), ("config", "/configs")] {
-        files.extend(
-            labelled::<File>(client, &format!("{path}?"), stack).await?.into_iter().map(|file| (word, path, file)),
-        );
-    }
-    // After an interrupted apply, a stack may have no service.
-    if services.is_empty() && networks.is_empty() && files.is_empty() {
-        return Ok(has_followed);
-    }
-    let gone = stream::iter(&services).map(|service| async move {
-        let name = &service.spec.name;
-        println!("Removing service {name}");
-        remove_when_unused(client, "service", name, &format!("/services/{}", service.id)).await
-    });
-    gone.buffer_unordered(MAX_PARALLEL).try_collect::<()>().await?;
-    if services.iter().any(|service| skep_proto::model::route::has_any(&service.spec.labels)) {
-        super::gateway::print_closed(&services.iter().map(|one| one.spec.name.as_str()).collect::<Vec<_>>(), client)
-            .await;
-    }
-    // Objects that stopping tasks use are removed once the tasks have ended.
-    for (word, path, file) in files {
-        let name = file.spec.name;
-        if !file.spec.labels.contains_key(REVISION_LABEL) {
-            println!("Removing {word} {name}");
-        }
-        remove_when_unused(client, word, &name, &format!("{path}/{}", file.id)).await?;
-    }
-    for network in networks {
-        let name = network.name;
-        println!("Removing network {name}");
-        remove_when_unused(client, "network", &name, &format!("/networks/{}", network.id)).await?;
-    }
-    let containers = services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
-    if containers
-        .flat_map(|container| &container.mounts)
-        .any(|mount| mount.kind == "volume" && !mount.source.is_empty())
-    {
-        advise(&format!("the volumes of {stack} keep their data; `skep volume ls --cluster` shows on which nodes."));
-    }
-    Ok(true)
-}
-
-/// Removes an object. While tasks that use it are stopping, the removal is repeated for a while.
-async fn remove_when_unused(client: &Client, word: &str, name: &str, path: &str) -> anyhow::Result<()> {
-    let since = Instant::now();
-    loop {
-        match client.call(Method::DELETE, path, None).await {
-            Ok(_) => return Ok(()),
-            Err(error) if is_not_found(&error) => return Ok(()),
-            Err(error) if error.to_string().contains("in use") && since.elapsed() < IN_USE_TIMEOUT => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            Err(error) => return Err(error).with_context(|| format!("removing the {word} {name}")),
-        }
-    }
 }

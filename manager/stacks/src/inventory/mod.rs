@@ -9,16 +9,16 @@ use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use skep_backend::stack_storage::{known, of_others};
 use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, ControlPlane};
-use skep_operations::{Backend, documents};
+use skep_backend::{ControlError, Documents};
+use skep_operations::documents;
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::stack::{self, Stack};
-use skep_proto::model::survey::StorageOrder;
 use skep_proto::model::{NodeId, NodeState};
 use skep_proto::text::listed;
 
 pub use self::files::{FileName, locate};
 use crate::StackError;
+use crate::removal::Deletions;
 
 /// How long a node may take to report that a volume is gone.
 const REPORT: Duration = Duration::from_secs(20);
@@ -77,31 +77,39 @@ pub async fn note_reset(control: &dyn skep_backend::ControlPlane, stack: &str) -
 ///
 /// # Errors
 /// While it is in use, or a node that has it is down. The call can be repeated.
-pub async fn remove(backend: &Backend, stack: &str, name: &str) -> Result<(), StackError> {
-    let control = backend.control()?;
+pub async fn remove(
+    control: &dyn Documents,
+    deletions: &dyn Deletions,
+    stack: &str,
+    name: &str,
+) -> Result<(), StackError> {
     let state = control.current_state().await?;
     let storage = removable(&*state, stack, name)?;
     if storage.origin != Origin::External {
-        delete(backend, &*state, &storage).await?;
+        delete(control, deletions, &*state, &storage).await?;
     }
     let without = |stored: Option<Stack>| {
         let mut stored = stored.unwrap_or_else(|| Stack::new(stack));
         stored.storage.entries.retain(|entry| entry.key() != storage.key());
         Ok(stored)
     };
-    documents::change(&*control, (stack, stack::NAME), without).await?;
+    documents::change(control, (stack, stack::NAME), without).await?;
     Ok(())
 }
 
 /// Deletes its volumes on all nodes, and their records.
-pub(crate) async fn delete(backend: &Backend, state: &dyn ClusterState, storage: &Storage) -> Result<(), StackError> {
+pub(crate) async fn delete(
+    control: &dyn Documents,
+    deletions: &dyn Deletions,
+    state: &dyn ClusterState,
+    storage: &Storage,
+) -> Result<(), StackError> {
     for (node, volumes) in copies(state, storage) {
         let Some(node) = state.node(node) else { continue };
-        let order = StorageOrder { remove: volumes.into_iter().collect(), ..StorageOrder::default() };
-        let removed = backend.remote.order_storage(node.id, &order).await;
+        let removed = deletions.remove_volumes(node.id, volumes.into_iter().collect()).await;
         removed.map_err(|error| refused(&storage.name, &format!("node {}: {error}", node.description.hostname)))?;
     }
-    forget_volumes(&*backend.control()?, storage).await
+    forget_volumes(control, deletions, storage).await
 }
 
 fn removable(state: &dyn ClusterState, stack: &str, name: &str) -> Result<Storage, StackError> {
@@ -132,7 +140,11 @@ fn removable(state: &dyn ClusterState, stack: &str, name: &str) -> Result<Storag
 }
 
 /// Waits for the nodes' reports too: by those, the next apply would take the volumes for existing.
-async fn forget_volumes(control: &dyn ControlPlane, storage: &Storage) -> Result<(), StackError> {
+async fn forget_volumes(
+    control: &dyn Documents,
+    deletions: &dyn Deletions,
+    storage: &Storage,
+) -> Result<(), StackError> {
     let Followed { mut state, changes } = control.follow();
     let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(REPORT)));
     while !reported(&*state, storage).is_empty() {
@@ -140,7 +152,7 @@ async fn forget_volumes(control: &dyn ControlPlane, storage: &Storage) -> Result
         state = next.ok_or_else(|| refused(&storage.name, "a node still reports its volume; try again"))?.state;
     }
     for volume in copies(&*state, storage).into_values().flatten().collect::<BTreeSet<_>>() {
-        control.forget_volume(&volume).await?;
+        deletions.forget_volume(&volume).await?;
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! The leader's loop that ends previews at their age, and removes all that they have.
+//! The leader's loop that ends previews at their age. It runs the steps of every [removal](crate::removal), and also
+//! takes what outlives other stacks: closed paths, recovery points and the stack's documents.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_backend::ControlError;
 use skep_backend::state::ClusterState;
 use skep_io::backoff::Backoff;
 use skep_operations::Backend;
@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::places;
+use crate::removal::{StackRemoval, or_gone, remove_documents};
 use crate::{StackError, Stacks, inventory};
 
 /// Between two attempts. Containers stop within seconds, and a lost node may stay away for days.
@@ -64,22 +65,31 @@ async fn attempt(backend: &Backend, project: &str, stack: &str) -> Result<(), St
     };
     let preview = super::change(control, project, expire).await?.stacks.remove(stack);
     let Some(preview) = preview.filter(|preview| preview.is_ending) else { return Ok(()) };
-    remove_documents(backend, stack, &[Kind::Follow]).await?;
-    remove_objects(backend, stack).await?;
+    remove_documents(control, stack, &[Kind::Follow]).await?;
+    let stacks = Stacks::new(backend.clone())?;
+    let removal = StackRemoval::new(&stacks, backend, stack).without_waiting();
+    let objects = removal.remove_services(&[]).await?;
+    let state = control.current_state().await?;
+    check_stopped(&*state, stack)?;
+    removal.remove_others(&objects).await?;
+    for document in state.documents(&Kind::ClosedRoute.prefix()) {
+        if document.read::<ClosedRoute>().is_ok_and(|closed| closed.stack == stack) {
+            or_gone(control.remove_document(document.id, Version(0)).await)?;
+        }
+    }
     let state = control.current_state().await?;
     if state.points(stack)?.running().is_some() {
         return Err(super::refused("its data is still being copied".to_owned()));
     }
-    for listed in inventory::list(&*state, stack)?.iter().filter(|listed| !listed.is_shared) {
-        inventory::remove(backend, stack, listed.storage.key()).await?;
-    }
+    let storage = removal.storage().await?;
+    removal.remove_storage(&storage.removed).await?;
     for name in preview.copied {
         let kind = StorageKind::Volume(name.clone());
         let copy = Storage { name, kind, origin: Origin::Containers, mounts: [].into(), is_replaced: false };
-        inventory::delete(backend, &*control.current_state().await?, &copy).await?;
+        inventory::delete(control, backend, &*control.current_state().await?, &copy).await?;
     }
     let kinds = [Kind::Follow, Kind::Release, Kind::ReleasePart, Kind::Points, Kind::Stack];
-    remove_documents(backend, stack, &kinds).await?;
+    remove_documents(control, stack, &kinds).await?;
     let forget = |previews: &mut Previews| {
         previews.stacks.remove(stack);
         Ok(())
@@ -90,51 +100,13 @@ async fn attempt(backend: &Backend, project: &str, stack: &str) -> Result<(), St
     Ok(())
 }
 
-/// Its services, secrets, configs, networks and closed paths.
-async fn remove_objects(backend: &Backend, stack: &str) -> Result<(), StackError> {
-    let control = backend.control()?;
-    Stacks::new(backend.clone())?.cancel(stack).await?;
-    for service in control.current_state().await?.services().iter().filter(|one| one.spec.annotations.is_of(stack)) {
-        or_gone(control.remove_service(&service.id.to_string()).await)?;
-    }
-    let state = control.current_state().await?;
-    if let Some(service) = state.services_being_removed().iter().find(|one| one.spec.annotations.is_of(stack)) {
-        let mut nodes = state.tasks_of(service.id).into_iter().filter_map(|task| state.node(task.node?));
-        return Err(super::refused(match nodes.find(|node| node.state != NodeState::Ready) {
-            Some(node) => format!("its node {} is down", node.description.hostname),
-            None => "its containers have not stopped yet".to_owned(),
-        }));
-    }
-    for secret in state.secrets().iter().filter(|one| one.spec.annotations.is_of(stack)) {
-        or_gone(control.remove_secret(&secret.id.to_string()).await)?;
-    }
-    for config in state.configs().iter().filter(|one| one.spec.annotations.is_of(stack)) {
-        or_gone(control.remove_config(&config.id.to_string()).await)?;
-    }
-    for network in state.networks().iter().filter(|one| one.spec.annotations.is_of(stack)) {
-        or_gone(control.remove_network(&network.id.to_string()).await)?;
-    }
-    for document in state.documents(&Kind::ClosedRoute.prefix()) {
-        if document.read::<ClosedRoute>().is_ok_and(|closed| closed.stack == stack) {
-            or_gone(control.remove_document(document.id, Version(0)).await)?;
-        }
-    }
-    Ok(())
-}
-
-async fn remove_documents(backend: &Backend, stack: &str, kinds: &[Kind]) -> Result<(), ControlError> {
-    let control = backend.control()?;
-    let state = control.current_state().await?;
-    for document in kinds.iter().flat_map(|kind| state.documents(&kind.path(stack, ""))).collect::<Vec<_>>() {
-        or_gone(control.remove_document(document.id, Version(0)).await)?;
-    }
-    Ok(())
-}
-
-/// A client may remove the same objects.
-fn or_gone(result: Result<(), ControlError>) -> Result<(), ControlError> {
-    match result {
-        Err(ControlError::NotFound { .. }) => Ok(()),
-        result => result,
-    }
+/// Fails until the tasks of the removed services have ended.
+fn check_stopped(state: &dyn ClusterState, stack: &str) -> Result<(), StackError> {
+    let services = state.services_being_removed();
+    let Some(service) = services.iter().find(|one| one.spec.annotations.is_of(stack)) else { return Ok(()) };
+    let mut nodes = state.tasks_of(service.id).into_iter().filter_map(|task| state.node(task.node?));
+    Err(super::refused(match nodes.find(|node| node.state != NodeState::Ready) {
+        Some(node) => format!("its node {} is down", node.description.hostname),
+        None => "its containers have not stopped yet".to_owned(),
+    }))
 }

@@ -111,11 +111,6 @@ pub async fn export(client: &Client, stack: &str, format: &str) -> anyhow::Resul
     get(client, &path(stack, &format!("export?format={format}"))).await
 }
 
-/// Stops the apply that is in progress.
-pub async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
-    client.call(Method::DELETE, &path(stack, "apply"), None).await.map(drop)
-}
-
 /// The last apply of a stack, while the cluster remembers it.
 pub async fn last_apply(client: &Client, stack: &str) -> anyhow::Result<Option<Progress>> {
     get(client, &path(stack, "progress")).await

@@ -17,7 +17,7 @@ use skep_stack::follow::{FollowOption, FollowRequest, Followed, Following};
 
 use self::retry::DeployFlags;
 use super::project::EnvironmentFlag;
-use crate::client::{Client, encode, is_not_found};
+use crate::client::{Client, encode};
 use crate::output::advise;
 
 const DEFAULT_INTERVAL: &str = "1m";
@@ -108,15 +108,6 @@ pub async fn run(action: FollowAction, client: &Client) -> anyhow::Result<()> {
         },
     }
     Ok(())
-}
-
-/// Before a stack is removed, or the next commit would create it again. Returns whether it had a repository,
-/// variables or rights.
-pub async fn forget(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    match client.call(Method::DELETE, &format!("{}?settings=true", path(stack)), None).await {
-        Err(error) if is_not_found(&error) => Ok(false),
-        removed => removed.map(|_| true),
-    }
 }
 
 async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
