@@ -15,6 +15,7 @@ use skep_proto::model::NodeId;
 use skep_proto::model::stack;
 use skep_proto::model::stack::release::{Release, State};
 
+use crate::files::{ClusterNodes, Nodes};
 use crate::release::{self, ReleaseStatus, StoredRelease};
 use crate::{Answer, ExportFormat, Progress, Request, Revision, Rollback, StackError, StackLimit};
 
@@ -26,7 +27,9 @@ pub struct Stacks {
     pub(crate) node: Option<NodeId>,
     pub(crate) workers: Workers,
     pub(crate) surveys: Option<Arc<dyn Surveys>>,
-    /// Looks up images, sends files, and names the author.
+    /// Without them, an apply sends no files.
+    pub(crate) file_nodes: Option<Arc<dyn Nodes>>,
+    /// Looks up images, and names the author.
     pub(crate) backend: Option<Backend>,
     pub(crate) limit: Option<StackLimit>,
 }
@@ -36,6 +39,8 @@ impl Stacks {
     /// When this node is not a manager.
     pub fn new(backend: Backend) -> Result<Self, StackError> {
         let stacks = Self::without_images(backend.control()?, backend.node(), Workers::Threads);
+        let nodes = ClusterNodes { backend: backend.clone(), documents: Arc::clone(&stacks.documents) };
+        let stacks = stacks.with_file_nodes(Arc::new(nodes));
         Ok(Self { surveys: Some(Arc::new(backend.clone())), backend: Some(backend), ..stacks })
     }
 
@@ -46,7 +51,13 @@ impl Stacks {
 
     /// For a cluster that is only a state, and nodes that only answer surveys, as in a scenario.
     pub fn on(documents: Arc<dyn Documents>, surveys: Option<Arc<dyn Surveys>>, workers: Workers) -> Self {
-        Self { documents, control: None, node: None, workers, surveys, backend: None, limit: None }
+        Self { documents, control: None, node: None, workers, surveys, file_nodes: None, backend: None, limit: None }
+    }
+
+    /// Applies then send the files of relative paths to these nodes.
+    #[must_use]
+    pub fn with_file_nodes(self, nodes: Arc<dyn Nodes>) -> Self {
+        Self { file_nodes: Some(nodes), ..self }
     }
 
     /// Applies are then checked against the limit. Other calls are the caller's to check.

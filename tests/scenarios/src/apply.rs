@@ -122,8 +122,7 @@ impl Shell {
         let how = How { force: flags.force, prune };
         let accepted_losses = flags.accept_loss.iter().cloned().collect();
         self.cluster.journal.lock().clear();
-        let answer = match self.stacks.apply(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await
-        {
+        let answer = match self.submit(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await {
             Ok(answer) => answer,
             Err(StackError::Control(error)) => return Err(error.into()),
             Err(error) => return Ok(vec![format!("error: {error}")]),
@@ -187,6 +186,7 @@ impl Shell {
         stack.checkout.iter_mut().for_each(|checkout| {
             checkout.is_commit = is_commit;
             checkout.is_pushed = is_commit;
+            self.find_paths(checkout);
         });
         output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));
         let request = Request::of(&stack, files.join(", "), revisions.last());

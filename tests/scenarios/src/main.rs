@@ -12,6 +12,7 @@ mod removal;
 mod routes;
 mod script;
 mod secrets;
+mod sent_files;
 mod shell;
 mod show;
 

@@ -26,6 +26,7 @@ use crate::disks::Condition;
 use crate::machine::Machines;
 use crate::program::duration;
 use crate::script::{Script, Step};
+use crate::sent_files::Uploads;
 
 /// The name of every scenario's project, of its stack for production, and of the folder with its files.
 pub const PROJECT: &str = "shop";
@@ -39,6 +40,7 @@ pub struct Shell {
     pub cluster: Arc<Cluster>,
     pub machines: Arc<Machines>,
     pub stacks: Stacks,
+    pub uploads: Arc<Uploads>,
     pub directory: PathBuf,
     /// The `-e` of the present step; `None` for production.
     pub environment: Option<Environment>,
@@ -55,12 +57,14 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
     ensure!(nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len(), "two nodes have the same name");
     let cluster = Arc::new(Cluster::new());
     let machines = Arc::new(Machines::start(&nodes, &cluster));
-    let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
+    let uploads = Arc::<Uploads>::default();
+    let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE).with_file_nodes(uploads.clone());
     let directory = PathBuf::from("/home").join(PROJECT);
     let mut shell = Shell {
         cluster: Arc::clone(&cluster),
         machines: Arc::clone(&machines),
         stacks,
+        uploads,
         directory,
         environment: None,
         files: BTreeMap::new(),
@@ -186,6 +190,11 @@ impl Shell {
                 let removed = self.remove_stack(words.contains(&"--volumes")).await;
                 tokio::time::sleep(TYPING).await;
                 removed.unwrap_or_else(|error| vec![format!("error: {error}")])
+            }
+            ["files", service] => self.sent_to(&self.existing(service)?)?,
+            ["rm", name] => {
+                self.files.remove(name).context("there is no such file")?;
+                Vec::new()
             }
             ["cd", directory] => {
                 self.directory = directory.into();

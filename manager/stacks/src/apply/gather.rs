@@ -61,10 +61,7 @@ impl Stacks {
         let missing_images = self.check_images(&request).await;
         request.dry_run |= !missing_images.is_empty();
 
-        let files = match &self.backend {
-            Some(backend) => files::attach(backend, &mut request, &revisions).await?,
-            None => Attached::default(),
-        };
+        let files = files::attach(self, &mut request, &revisions).await?;
         if let Some(question) = files.question() {
             return Ok(Break(question));
         }

@@ -31,11 +31,13 @@ use skep_proto::model::stack::plan::{Loss, Refusal};
 
 use self::choose::{Chooser, Outcome, merge};
 use self::known::{Known, in_spec};
-use self::layout::{SentMount, Tree};
+use self::layout::SentMount;
+pub use self::layout::Tree;
 pub use self::messages::{Need, Offer, Offers, Uploaded};
-use self::nodes::{ClusterNodes, Nodes};
+pub(crate) use self::nodes::ClusterNodes;
+pub use self::nodes::Nodes;
 use crate::revisions::Unpacked;
-use crate::{Answer, Request, StackError};
+use crate::{Answer, Request, StackError, Stacks};
 
 /// Paths that nodes are asked about at a time.
 const PARALLEL: usize = 8;
@@ -84,22 +86,21 @@ struct Mark<'a> {
 
 /// Sets the files of each mount in `request`. Turns it into a dry run while it cannot be executed.
 pub(crate) async fn attach(
-    backend: &Backend,
+    stacks: &Stacks,
     request: &mut Request,
     revisions: &Arc<Unpacked>,
 ) -> Result<Attached, StackError> {
+    let Some(nodes) = stacks.file_nodes.as_deref() else { return Ok(Attached::default()) };
     let mounts = layout::mounts(&request.wanted);
     // Without a checkout, mounts are carried over with their files.
     if mounts.is_empty() || (request.wanted.checkout.is_none() && !request.wanted.is_rollback) {
         return Ok(Attached::default());
     }
-    let state = backend.control()?.current_state().await?;
-    let view = state.clone();
     let stack = request.wanted.name.clone();
     let revisions = Arc::clone(revisions);
-    let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack, &revisions)).await;
-    let known = known.map_err(crate::stacks::internal)??;
-    attach_with(&ClusterNodes { backend, state }, request, &mounts, &known, (backend.clock)().0).await
+    let known = stacks.compute(move |state| Known::of(state, &stack, &revisions)).await?;
+    let decision = stacks.documents.state().now().0;
+    attach_with(nodes, request, &mounts, &known, decision).await
 }
 
 async fn attach_with(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use skep_backend::state::ClusterState;
+use skep_backend::Documents;
 use skep_operations::Backend;
 use skep_proto::model::sent_files::{Ask, Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::{Node, NodeId, NodeState};
@@ -33,14 +33,14 @@ pub trait Nodes: Send + Sync {
     async fn replicate(&self, image: &str) -> Result<(), String>;
 }
 
-pub struct ClusterNodes<'a> {
-    pub backend: &'a Backend,
-    pub state: Arc<dyn ClusterState>,
+pub struct ClusterNodes {
+    pub backend: Backend,
+    pub documents: Arc<dyn Documents>,
 }
 
-impl ClusterNodes<'_> {
+impl ClusterNodes {
     async fn ask_node(&self, node: NodeId, name: &str, question: VolumeQuestion) -> Result<VolumeAnswer, String> {
-        if self.state.node(node).is_none_or(|node| node.state != NodeState::Ready) {
+        if self.documents.state().node(node).is_none_or(|node| node.state != NodeState::Ready) {
             return Err(format!("its node {name} is down"));
         }
         let limit = if question.ask == Ask::Status { ANSWER } else { WORK };
@@ -65,9 +65,9 @@ impl ClusterNodes<'_> {
 }
 
 #[async_trait]
-impl Nodes for ClusterNodes<'_> {
+impl Nodes for ClusterNodes {
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
-        let records = self.state.volumes();
+        let records = self.documents.state().volumes();
         let mut questions = Vec::new();
         for (volume, location) in &tree.places {
             for record in records.iter().filter(|record| record.name() == volume) {
@@ -95,7 +95,7 @@ impl Nodes for ClusterNodes<'_> {
 
     async fn replicate(&self, image: &str) -> Result<(), String> {
         let can_keep = |node: &Arc<Node>| Some(node.id) != self.backend.node() && node.state == NodeState::Ready;
-        let mut nodes: Vec<Arc<Node>> = self.state.nodes().into_iter().filter(can_keep).collect();
+        let mut nodes: Vec<Arc<Node>> = self.documents.state().nodes().into_iter().filter(can_keep).collect();
         // In a large cluster, images are looked for on managers.
         nodes.sort_by_key(|node| (node.manager.is_none(), node.id));
         let mut result = Ok(());
