@@ -2,6 +2,7 @@
 
 mod api;
 pub mod config;
+mod duties;
 mod encryption;
 pub mod gateway;
 mod memory;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use config::{Config, Flags};
+use duties::DutyParts;
 use node::NodeServices;
 use rustix::fs::FlockOperation;
 use skep_backend::Swarm;
@@ -156,12 +158,13 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let repositories =
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
     let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
-    let takeovers = skep_stack::finish_takeovers(of_tokens.clone(), stop.clone());
+    let parts = DutyParts { backend: of_tokens.clone(), stop: stop.clone() };
+    services.duties.0.set(parts).ok().context("the daemon starts once")?;
     let objects = Arc::new(skep_kubernetes::Recovery);
     let scratch = config.root.join("recovery");
     let protection = skep_stack::protection::Keeper::new(of_tokens.clone(), objects, scratch).run(stop.clone());
     servers.spawn(erase(async move {
-        tokio::join!(following, takeovers, protection);
+        tokio::join!(following, protection);
         Ok(())
     }));
     let watched = swarm.clone();

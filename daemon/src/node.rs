@@ -60,6 +60,7 @@ pub struct NodeServices {
     pub engine: Arc<NodeEngine>,
     pub copies: NodeCopies,
     pub image_pins: Arc<crate::stacks::ImagePins>,
+    pub duties: Arc<crate::duties::StackDuties>,
     /// Distinguishes this run of the daemon from that of a copy of the node.
     pub instance: u64,
 }
@@ -120,6 +121,7 @@ impl NodeServices {
             managers,
             engine,
             image_pins: Arc::default(),
+            duties: Arc::default(),
             instance: rand::random(),
         })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_backend::control::Resolve;
 use skep_backend::stacks::PinImages;
-use skep_manager::StackParts;
+use skep_manager::{Duties, StackParts};
 use skep_operations::Backend;
 use skep_proto::model::{ServiceId, ServiceSpec};
 use tokio::sync::SetOnce;
@@ -22,7 +22,7 @@ impl PinImages for ImagePins {
     }
 }
 
-pub fn parts(images: Arc<dyn PinImages>) -> StackParts {
+pub fn parts(images: Arc<dyn PinImages>, duties: Option<Arc<dyn Duties>>) -> StackParts {
     StackParts {
         planners: vec![
             Arc::new(skep_stack::Releases),
@@ -30,6 +30,7 @@ pub fn parts(images: Arc<dyn PinImages>) -> StackParts {
             Arc::new(skep_kubernetes::Collector::default()),
         ],
         images,
+        duties,
         migration: skep_upgrade::next,
     }
 }

@@ -16,7 +16,7 @@ use crate::gateway::way_in::keeper::Keeper;
 use crate::leases::Grants;
 use crate::membership;
 use crate::raft::Raft;
-use crate::reconcile::{self, Planner, Runner, start_planners};
+use crate::reconcile::{self, DutyDriver, Planner, Runner, start_planners};
 use crate::stacks::StackParts;
 use crate::store::{Propose, Store};
 use crate::upgrade::Migration;
@@ -87,9 +87,17 @@ impl Leader {
         let control = Arc::clone(&self.control);
         let clock = Arc::clone(&self.clocks.cluster);
         parts.spawn(erase(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone())));
+        if let Some(duties) = self.stacks.duties.clone() {
+            let driver = self.duty_driver(stop.clone());
+            parts.spawn(erase(async move { duties.run(driver).await }));
+        }
         let store = Arc::clone(&self.store);
         let proposer = Arc::clone(&self.proposer);
         parts.spawn(erase(membership::role::run(store, self.raft.clone(), proposer, stop.clone())));
+    }
+
+    fn duty_driver(&self, stop: CancellationToken) -> DutyDriver {
+        DutyDriver { store: Arc::clone(&self.store), clock: Arc::clone(&self.clocks.cluster), stop }
     }
 
     fn certificates(&self) -> Certificates {

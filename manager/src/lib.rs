@@ -19,4 +19,5 @@ pub mod store;
 pub mod upgrade;
 
 pub use manager::{Config, Manager, ManagerDeps, ManagerError, NewCluster, Ways};
+pub use reconcile::{Duties, DutyDriver};
 pub use stacks::StackParts;

@@ -14,6 +14,7 @@ use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, TcpDialer};
 use skep_io::task::erase;
 use skep_io::thread::Workers;
+use skep_manager::Duties;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::{Disk, Folder};
 use skep_manager::rpc::tunnel::Tunnel;
@@ -58,6 +59,10 @@ impl Host for NodeServices {
 
     fn image_pins(&self) -> Arc<dyn PinImages> {
         self.image_pins.clone()
+    }
+
+    fn duties(&self) -> Option<Arc<dyn Duties>> {
+        Some(self.duties.clone())
     }
 
     fn repositories(&self) -> Arc<dyn Repositories> {

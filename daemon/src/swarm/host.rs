@@ -18,6 +18,7 @@ use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
 use skep_io::thread::Workers;
+use skep_manager::Duties;
 use skep_manager::dispatcher::Timing;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
@@ -55,6 +56,10 @@ pub trait Host: Send + Sync + 'static {
     }
 
     fn image_pins(&self) -> Arc<dyn PinImages>;
+
+    fn duties(&self) -> Option<Arc<dyn Duties>> {
+        None
+    }
 
     fn repositories(&self) -> Arc<dyn Repositories>;
 

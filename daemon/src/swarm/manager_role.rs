@@ -206,7 +206,7 @@ impl ManagerRole {
             connector: self.connector.clone(),
             clock: self.host.clock(),
             remote: |streams| Arc::new(skep_docker::HttpEngines::new(streams)),
-            stacks: crate::stacks::parts(self.host.image_pins()),
+            stacks: crate::stacks::parts(self.host.image_pins(), self.host.duties()),
             repositories: self.host.repositories(),
             acme: self.host.acme(),
             way_in: Arc::new(skep_gateway::way_in::Client::default()),

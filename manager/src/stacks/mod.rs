@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::Control;
-use crate::reconcile::{Reconciler, Round, drive, isolate};
+use crate::reconcile::{Duties, Reconciler, Round, drive, isolate};
 use crate::store::{Kind, State, Store, Touched};
 
 /// Longest delay before a stack that keeps changing is planned.
@@ -38,6 +38,8 @@ const SURVEY_PAUSE: u32 = 10;
 pub struct StackParts {
     pub planners: Vec<Arc<dyn StackPlanner>>,
     pub images: Arc<dyn PinImages>,
+    /// `None` for a manager without a daemon.
+    pub duties: Option<Arc<dyn Duties>>,
     pub migration: crate::upgrade::NextSteps,
 }
 

@@ -84,7 +84,12 @@ async fn a_stack_that_is_slow_refused_or_defective_delays_no_other() {
     for path in ["a/slow", "b/refused", "b/fine", "defect/any"] {
         want(path).await;
     }
-    let parts = StackParts { planners: vec![Arc::new(Copies)], images: Arc::new(Copies), migration: |_, _| Vec::new() };
+    let parts = StackParts {
+        planners: vec![Arc::new(Copies)],
+        images: Arc::new(Copies),
+        duties: None,
+        migration: |_, _| Vec::new(),
+    };
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(
         parts,

@@ -56,7 +56,7 @@ pub use skep_manifest::reader::is_stack_name;
 pub use skep_proto::model::stack::revision::Revision;
 pub use stacks::Stacks;
 pub use storage::backups::{empty_starts, empty_volumes};
-pub use takeover::finish_takeovers;
+pub use takeover::Takeovers;
 pub use unattended::Unattended;
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.

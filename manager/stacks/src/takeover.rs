@@ -1,27 +1,30 @@
 //! Takes a project over from `docker compose up`, and hands it back if the release fails.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::future::join_all;
+use skep_backend::ControlError;
 use skep_backend::apply::Takeover;
+use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
 use skep_backend::release::Earlier;
 use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, Surveys};
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::survey::{FoundContainer, StorageOrder, SurveyQuery};
-use skep_proto::model::{NodeId, Timestamp};
-use tokio_util::sync::CancellationToken;
+use skep_proto::model::{Document, NodeId, Timestamp};
 
 use crate::release::{StoredRelease, replaced};
 
-const POLL: Duration = Duration::from_secs(2);
+/// Between two rounds of orders for one stack.
+const REPEAT: Duration = Duration::from_secs(2);
 /// Longer than the usual grace period: some programs take a second signal for an order to abort.
 const STOP_AGAIN: Duration = Duration::from_secs(15);
-/// Older releases are not read at each poll: they have their verdicts, or their containers have long stopped.
+/// Older releases are not read for each plan: they have their verdicts, or their containers have long stopped.
 const RECENT: Duration = Duration::from_secs(3600);
 /// A silent node must not keep the containers of the others from starting.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,15 +54,33 @@ pub async fn stop(takeover: Takeover, backend: Option<Backend>) -> Vec<String> {
 /// The part of a release that the leader's planner cannot do, since plain containers are not in the store. It repeats a
 /// stop, whose manager may have died, and starts the containers again in an undo. The undo counts as being written until
 /// then, so no apply starts a writer beside them.
-pub async fn finish_takeovers(backend: Backend, stop: CancellationToken) {
-    while stop.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
-        if let Ok(control) = backend.control()
-            && let state = control.state()
-            && !due(&*state, state.now()).is_empty()
-            && backend.leads().await
-            && let Some(Err(error)) = stop.run_until_cancelled(send(&backend, &*control)).await
-        {
-            tracing::warn!(error = skep_proto::chain(&error), "cannot finish a takeover from Compose");
+pub struct Takeovers(pub Backend);
+
+#[async_trait]
+impl Duty for Takeovers {
+    /// A stack. Its orders are one job, so that a start never overtakes a stop.
+    type Job = String;
+    type Note = ();
+    const NAME: &'static str = "takeovers";
+    const PLAN_INTERVAL: Duration = REPEAT;
+    const CAN_CANCEL: bool = false;
+
+    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<String> {
+        let releases = state.documents(&Kind::Release.prefix());
+        releases.iter().filter(|one| is_recent(one, state.now())).map(|one| one.namespace().to_owned()).collect()
+    }
+
+    fn due_at(&self, state: &Arc<dyn ClusterState>, stack: &String, runs: Runs<()>) -> Option<Timestamp> {
+        next_round(&**state, stack, state.now(), runs)
+    }
+
+    async fn run(self: Arc<Self>, stack: String, _: Runs<()>) -> Outcome<()> {
+        match send(&self.0, &stack).await {
+            Ok(()) => Outcome::Done(()),
+            Err(error) => {
+                tracing::warn!(stack, error = skep_proto::chain(&error), "cannot finish a takeover from Compose");
+                Outcome::Failed
+            }
         }
     }
 }
@@ -77,7 +98,8 @@ pub struct AwaitedStart {
     pub key: String,
 }
 
-async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), ControlError> {
+async fn send(backend: &Backend, stack: &str) -> Result<(), ControlError> {
+    let control = backend.control()?;
     let send = |Order { node, order, starts }: Order| async move {
         let error = match tokio::time::timeout(ORDER_TIMEOUT, backend.remote.order_storage(node, &order)).await {
             Ok(Ok(())) => return starts,
@@ -89,7 +111,7 @@ async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), Contr
     };
     let state = control.current_state().await?;
     for AwaitedStart { stack, key } in
-        join_all(due(&*state, state.now()).into_iter().map(send)).await.into_iter().flatten()
+        join_all(due(&*state, stack, state.now()).into_iter().map(send)).await.into_iter().flatten()
     {
         if let Some(step) = started(&*control.current_state().await?, &stack, key) {
             control.transact(vec![step]).await?;
@@ -98,27 +120,54 @@ async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), Contr
     Ok(())
 }
 
-pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
-    let recent =
-        state.documents(&Kind::Release.prefix()).into_iter().filter(|one| now.since(one.meta.updated_at) < RECENT);
+/// When the nodes get the next orders for a stack.
+pub fn next_round(state: &dyn ClusterState, stack: &str, now: Timestamp, runs: Runs<()>) -> Option<Timestamp> {
+    let releases = recent(state, stack, now);
+    let times = releases.iter().filter_map(|one| {
+        let at = orders_begin(state, one)?;
+        // Most releases end before that time, and are never unpacked.
+        (at > now || !orders(one).is_empty()).then_some(at)
+    });
+    let last_round = runs.failed_at.or(runs.done.map(|done| done.at));
+    Some(times.min()?.max(last_round.map_or(AT_ONCE, |at| at.after(REPEAT))))
+}
+
+/// The orders for a stack whose time has come.
+pub fn due(state: &dyn ClusterState, stack: &str, now: Timestamp) -> Vec<Order> {
+    let releases = recent(state, stack, now);
+    releases.iter().filter(|one| orders_begin(state, one).is_some_and(|at| at <= now)).flat_map(orders).collect()
+}
+
+fn recent(state: &dyn ClusterState, stack: &str, now: Timestamp) -> Vec<StoredRelease> {
+    let documents = state.documents(&Kind::Release.path(stack, "")).into_iter();
+    documents.filter(|one| is_recent(one, now)).filter_map(|one| StoredRelease::read(state, one).ok()).collect()
+}
+
+fn is_recent(release: &Document, now: Timestamp) -> bool {
+    now.since(release.meta.updated_at) < RECENT
+}
+
+/// The time from which the [`orders`] of a release are sent.
+fn orders_begin(state: &dyn ClusterState, one: &StoredRelease) -> Option<Timestamp> {
+    if one.release.state == State::Running {
+        return one.release.written.map(|written| written.at.after(STOP_AGAIN));
+    }
+    can_hand_back(state, one).then_some(AT_ONCE)
+}
+
+/// A running release stops the containers that it has replaced, and an undo starts them.
+fn orders(one: &StoredRelease) -> Vec<Order> {
+    let is_running = one.release.state == State::Running;
     let mut orders = Vec::new();
-    for one in recent.filter_map(|document| StoredRelease::read(state, document).ok()) {
-        let is_late = one.release.state == State::Running
-            && one.release.written.is_some_and(|written| now >= written.at.after(STOP_AGAIN));
-        if !is_late && !can_hand_back(state, &one) {
-            continue;
-        }
-        for old in replaced::read(&one).into_iter().filter(|old| is_late || one.hands_back(old)) {
-            let key = old.key();
-            let Earlier::Container { node, found } = old.earlier else { continue };
-            let (order, starts) = match is_late {
-                true => (StorageOrder { stop: vec![found.id], ..StorageOrder::default() }, None),
-                false => {
-                    let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
-                    (order, Some(AwaitedStart { stack: one.stack().to_owned(), key }))
-                }
-            };
-            orders.push(Order { node, order, starts });
+    for old in replaced::read(one).into_iter().filter(|old| is_running || one.hands_back(old)) {
+        let key = old.key();
+        let Earlier::Container { node, found } = old.earlier else { continue };
+        if is_running {
+            let order = StorageOrder { stop: vec![found.id], ..StorageOrder::default() };
+            orders.push(Order { node, order, starts: None });
+        } else {
+            let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
+            orders.push(Order { node, order, starts: Some(AwaitedStart { stack: one.stack().to_owned(), key }) });
         }
     }
     orders

@@ -8,6 +8,7 @@ pub mod authority;
 pub mod build;
 pub mod control;
 pub mod counters;
+pub mod duties;
 pub mod engine;
 pub mod events;
 pub mod gateway;

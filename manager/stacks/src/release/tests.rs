@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skep_backend::duties::{Outcome, Runs};
 use skep_backend::release::as_configs::ShownConfig;
 use skep_operations::listeners::DeadRoute;
 use skep_proto::model::document::Kind;
@@ -85,8 +86,12 @@ fn failed_takeover(database: &str) -> Cluster {
     cluster.world.settle();
     let state = cluster.state();
     let now = cluster.world.now;
-    let stops = |seconds| crate::takeover::due(&*state, now.after(Duration::from_secs(seconds))).len();
+    let stops = |seconds| crate::takeover::due(&*state, STACK, now.after(Duration::from_secs(seconds))).len();
     assert_eq!([0, 20].map(stops), [0, 1], "the leader repeats the stop");
+    let first = crate::takeover::next_round(&*state, STACK, now, Runs::default()).unwrap();
+    assert!(first > now && first <= now.after(Duration::from_secs(15)));
+    let sent = Runs::default().with(Outcome::Done(()), first);
+    assert_eq!(crate::takeover::next_round(&*state, STACK, first, sent), Some(first.after(Duration::from_secs(2))));
     cluster.settle();
     cluster
 }
@@ -98,12 +103,12 @@ fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
     let mut silent = cluster.under_new_leader();
     silent.pass(200);
     assert_eq!(failure(&silent).undo.error.unwrap(), "demo-db-1 did not start: run `docker compose up`");
-    assert!(crate::takeover::due(&*silent.state(), silent.world.now).is_empty());
+    assert!(crate::takeover::due(&*silent.state(), STACK, silent.world.now).is_empty());
 
     let crate::takeover::AwaitedStart { stack, key } =
-        crate::takeover::due(&*cluster.state(), cluster.world.now).remove(0).starts.unwrap();
+        crate::takeover::due(&*cluster.state(), STACK, cluster.world.now).remove(0).starts.unwrap();
     cluster.execute(crate::takeover::started(&*cluster.state(), &stack, key).unwrap().into()).unwrap();
-    assert!(crate::takeover::due(&*cluster.state(), cluster.world.now).is_empty());
+    assert!(crate::takeover::due(&*cluster.state(), STACK, cluster.world.now).is_empty());
     cluster.pass(1);
     assert_eq!(states(&cluster), ["failed, undone"]);
 }

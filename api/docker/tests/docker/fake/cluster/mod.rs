@@ -162,7 +162,12 @@ impl World {
             connector,
             clock: Arc::new(now),
             remote: |streams| Arc::new(docker::HttpEngines::new(streams)),
-            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent), migration: |_, _| Vec::new() },
+            stacks: StackParts {
+                planners: Vec::new(),
+                images: Arc::new(Absent),
+                duties: None,
+                migration: |_, _| Vec::new(),
+            },
             repositories: Arc::new(Absent),
             acme: Arc::new(Absent),
             way_in: Arc::new(Absent),
