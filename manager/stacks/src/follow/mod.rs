@@ -1,12 +1,14 @@
 //! Stacks that the cluster deploys from git repositories.
 //!
 //! ```text
-//! skep stack follow, a webhook -> the stack's document -> runner.rs on the leader -> Deployer -> a release -> verdict.rs
+//! any manager: skep stack follow, a webhook -> the stack's document
+//! the leader:  planner.rs -> runner.rs -> Deployer -> a release -> verdict.rs
 //! ```
 
 pub mod deploy_key;
 mod deployment;
 pub mod hook;
+mod planner;
 mod runner;
 mod source;
 #[cfg(test)]
@@ -25,7 +27,7 @@ use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::rights::Rights;
 
 pub use deployment::{Failure, Head, Order, Report};
-pub use runner::{Deployer, LookError, run};
+pub use runner::{Deployer, Follower, LookError};
 pub use source::{AddressError, FollowOption, FollowRequest, MIN_INTERVAL, address};
 
 use crate::StackError;

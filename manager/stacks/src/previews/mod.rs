@@ -6,15 +6,17 @@
 //! | `places` | pure: which previews begin and end |
 //! | `branches` | gives each matching branch of a followed repository a preview that follows it |
 //! | `shape` | pure: what every release of a preview gets, and what it lacks |
-//! | `removal` | the leader's loop that removes previews |
+//! | `ending` | the leader's duty: when a preview is removed |
+//! | `removal` | one attempt to remove a preview |
 //! | `listing` | what clients see |
 //!
 //! The data is copied by a job of the [keeper](crate::protection::Keeper).
 
 pub(crate) mod branches;
+mod ending;
 mod listing;
 mod places;
-pub(crate) mod removal;
+mod removal;
 mod settings;
 mod shape;
 #[cfg(test)]
@@ -36,6 +38,7 @@ use skep_proto::model::stack::variables::Variables;
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::units::format_duration;
 
+pub use self::ending::PreviewEnds;
 pub use self::listing::{Listed, Listing, Phase, list};
 pub use self::settings::{SettingsChange, configure};
 pub(crate) use self::shape::shape;

@@ -1,60 +1,17 @@
-//! The leader's loop that ends previews at their age, and removes all that they have.
-
-use std::collections::BTreeMap;
-use std::time::Duration;
+//! Removes all that a preview has.
 
 use skep_backend::ControlError;
-use skep_backend::state::ClusterState;
-use skep_io::backoff::Backoff;
 use skep_operations::Backend;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::stack::previews::Previews;
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{NodeState, Version};
-use skep_proto::text::clip;
-use tokio::time::sleep;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::places;
 use crate::{StackError, Stacks, inventory};
 
-/// Between two attempts. Containers stop within seconds, and a lost node may stay away for days.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-
-/// The removals of one leader, by stack. They stop when this is dropped, and the next leader repeats them.
-#[derive(Default)]
-pub struct Removals(BTreeMap<String, AbortOnDropHandle<()>>);
-
-impl Removals {
-    pub fn look(&mut self, backend: &Backend, state: &dyn ClusterState) {
-        self.0.retain(|_, task| !task.is_finished());
-        for document in state.documents(&Kind::Previews.prefix()) {
-            // One that cannot be read is a finding.
-            let Ok(mut previews) = document.read::<Previews>() else { continue };
-            places::expire(&mut previews, state.now());
-            for (stack, _) in previews.stacks.into_iter().filter(|(_, preview)| preview.is_ending) {
-                let removal = finish(backend.clone(), document.namespace().to_owned(), stack.clone());
-                self.0.entry(stack).or_insert_with(|| AbortOnDropHandle::new(skep_io::task::spawn(removal)));
-            }
-        }
-    }
-}
-
-async fn finish(backend: Backend, project: String, stack: String) {
-    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-    while let Err(error) = attempt(&backend, &project, &stack).await {
-        let why = clip(&error.to_string()).to_owned();
-        let record = async { super::update(&*backend.control()?, &stack, |one| one.remains = Some(why.clone())).await };
-        if let Err(error) = record.await {
-            tracing::info!(stack, %error, "the removal of a preview is repeated");
-        }
-        sleep(backoff.next_pause()).await;
-    }
-}
-
-async fn attempt(backend: &Backend, project: &str, stack: &str) -> Result<(), StackError> {
+pub(super) async fn attempt(backend: &Backend, project: &str, stack: &str) -> Result<(), StackError> {
     let control = &*backend.control()?;
     let now = control.current_state().await?.now();
     // A deployment may have renewed it since the look.

@@ -27,7 +27,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::empty_starts::EmptyStarts;
 use super::images::ImageKeeper;
 use super::{CANCELLED, change, failed, has_content, target_of};
-use crate::previews::removal::Removals;
 use crate::{StackError, Stacks};
 
 /// Between two looks at who leads and what is due.
@@ -93,7 +92,6 @@ impl Keeper {
         let mut images = ImageKeeper::default();
         let mut looked = None;
         let mut empty_starts = EmptyStarts::default();
-        let mut previews = Removals::default();
         while self.leading().is_some_and(|(present, own)| own == term && Arc::ptr_eq(&present, &control)) {
             // Schedules have whole minutes.
             let state = control.state();
@@ -101,7 +99,6 @@ impl Keeper {
             if looked.replace((state.index(), minute)) != looked {
                 if let Some((backend, _)) = &self.engine {
                     images.look(backend, &*state);
-                    previews.look(backend, &*state);
                 }
                 empty_starts.look(&control, &*state);
                 self.schedule(&*control, &state).await;
