@@ -1,5 +1,6 @@
 //! What this node does for stacks while its manager leads, beyond the planners of `stacks.rs`.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -8,6 +9,7 @@ use skep_operations::Backend;
 use skep_stack::Takeovers;
 use skep_stack::follow::{Deployer, Follower};
 use skep_stack::previews::PreviewEnds;
+use skep_stack::protection::{EmptyStarts, ImageKeeper, Keeper};
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +20,8 @@ pub struct StackDuties(pub SetOnce<DutyParts>);
 pub struct DutyParts {
     pub backend: Backend,
     pub deployer: Arc<dyn Deployer>,
+    /// For the files of images, during a backup or a restore of a stack.
+    pub scratch: PathBuf,
     /// The daemon's. Jobs end before the engine and the agent do, so that none records their end as its failure.
     pub stop: CancellationToken,
 }
@@ -30,7 +34,14 @@ impl Duties for StackDuties {
         let takeovers = driver.drive(Arc::new(Takeovers(backend.clone())));
         let repositories = driver.drive(Arc::new(Follower::new(backend.clone(), Arc::clone(&parts.deployer))));
         let previews = driver.drive(Arc::new(PreviewEnds(backend.clone())));
-        let all = async { tokio::join!(takeovers, repositories, previews) };
+        let objects = Arc::new(skep_kubernetes::Recovery);
+        let keeper =
+            Arc::new(Keeper::new(Arc::clone(&driver.control), backend.clone(), objects, parts.scratch.clone()));
+        let points = driver.drive(Arc::clone(&keeper));
+        let images = driver.drive(Arc::new(ImageKeeper::new(backend.clone())));
+        let empty_starts = driver.drive(Arc::new(EmptyStarts::new(Arc::clone(&driver.control))));
+        let all = async { tokio::join!(takeovers, repositories, previews, points, images, empty_starts) };
         parts.stop.run_until_cancelled(all).await;
+        keeper.end_term().await;
     }
 }

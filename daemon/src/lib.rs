@@ -157,15 +157,10 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     }));
     let repositories =
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
-    let parts = DutyParts { backend: of_tokens.clone(), deployer: Arc::new(repositories), stop: stop.clone() };
-    services.duties.0.set(parts).ok().context("the daemon starts once")?;
-    let objects = Arc::new(skep_kubernetes::Recovery);
     let scratch = config.root.join("recovery");
-    let protection = skep_stack::protection::Keeper::new(of_tokens.clone(), objects, scratch).run(stop.clone());
-    servers.spawn(erase(async move {
-        protection.await;
-        Ok(())
-    }));
+    skep_stack::protection::clear_scratch(&scratch).await;
+    let parts = DutyParts { backend: of_tokens.clone(), deployer: Arc::new(repositories), scratch, stop: stop.clone() };
+    services.duties.0.set(parts).ok().context("the daemon starts once")?;
     let watched = swarm.clone();
     let removal_stop = stop.clone();
     servers.spawn(erase(async move {

@@ -22,7 +22,7 @@ impl PinImages for ImagePins {
     }
 }
 
-pub fn parts(images: Arc<dyn PinImages>, duties: Option<Arc<dyn Duties>>) -> StackParts {
+pub fn parts(images: Arc<dyn PinImages>, duties: Arc<dyn Duties>) -> StackParts {
     StackParts {
         planners: vec![
             Arc::new(skep_stack::Releases),
@@ -30,7 +30,7 @@ pub fn parts(images: Arc<dyn PinImages>, duties: Option<Arc<dyn Duties>>) -> Sta
             Arc::new(skep_kubernetes::Collector::default()),
         ],
         images,
-        duties,
+        duties: Some(duties),
         migration: skep_upgrade::next,
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use skep_backend::authority::Authority;
 use skep_io::task::erase;
 use skep_io::thread::Workers;
+use skep_proto::model::NodeId;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +23,7 @@ use crate::store::{Propose, Store};
 use crate::upgrade::Migration;
 
 pub struct Leader {
+    pub node: NodeId,
     pub store: Arc<Store>,
     pub raft: Raft,
     pub proposer: Arc<dyn Propose>,
@@ -97,7 +99,9 @@ impl Leader {
     }
 
     fn duty_driver(&self, stop: CancellationToken) -> DutyDriver {
-        DutyDriver { store: Arc::clone(&self.store), clock: Arc::clone(&self.clocks.cluster), stop }
+        let store = Arc::clone(&self.store);
+        let clock = Arc::clone(&self.clocks.cluster);
+        DutyDriver { store, clock, control: self.control.clone(), node: self.node, stop }
     }
 
     fn certificates(&self) -> Certificates {

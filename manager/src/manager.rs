@@ -263,6 +263,7 @@ impl Manager {
         parts.spawn(erase(lock.run(Arc::clone(&store), raft.clone(), stop.clone())));
         parts.spawn(erase(apply_raft_settings(Arc::clone(&store), raft.clone(), stop.clone())));
         let leader = crate::leader::Leader {
+            node: config.node,
             store: Arc::clone(&store),
             raft: raft.clone(),
             proposer: Arc::clone(&proposer),

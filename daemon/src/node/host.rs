@@ -61,8 +61,8 @@ impl Host for NodeServices {
         self.image_pins.clone()
     }
 
-    fn duties(&self) -> Option<Arc<dyn Duties>> {
-        Some(self.duties.clone())
+    fn duties(&self) -> Arc<dyn Duties> {
+        self.duties.clone()
     }
 
     fn repositories(&self) -> Arc<dyn Repositories> {

@@ -57,9 +57,7 @@ pub trait Host: Send + Sync + 'static {
 
     fn image_pins(&self) -> Arc<dyn PinImages>;
 
-    fn duties(&self) -> Option<Arc<dyn Duties>> {
-        None
-    }
+    fn duties(&self) -> Arc<dyn Duties>;
 
     fn repositories(&self) -> Arc<dyn Repositories>;
 

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use skep_backend::ControlPlane;
 use skep_backend::duties::{Duty, Outcome, Runs};
 use skep_backend::state::ClusterState;
 use skep_core::view::View;
 use skep_io::task::{erase, spawn};
-use skep_proto::model::{Clock, Timestamp};
+use skep_proto::model::{Clock, NodeId, Timestamp};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -32,6 +33,9 @@ pub trait Duties: Send + Sync + 'static {
 pub struct DutyDriver {
     pub(crate) store: Arc<Store>,
     pub(crate) clock: Clock,
+    /// This manager, and its node.
+    pub control: Arc<dyn ControlPlane>,
+    pub node: NodeId,
     /// Is cancelled when the term ends.
     pub stop: CancellationToken,
 }

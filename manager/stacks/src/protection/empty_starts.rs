@@ -1,19 +1,19 @@
 //! Looks in the targets for earlier data of the claims whose volumes have started empty. An apply asks before it starts
 //! a service so, but kubectl and Helm cannot be asked: what is found here becomes a finding.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use skep_backend::ControlPlane;
+use skep_backend::duties::{Duty, Outcome, Runs};
 use skep_backend::state::ClusterState;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::stack::points::{EarlierBackup, PART_LINEAGE, Points, has_started_empty};
-use skep_proto::model::{ClusterVolume, VolumeId};
+use skep_proto::model::{ClusterVolume, Timestamp, VolumeId};
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::StackError;
 
@@ -22,63 +22,70 @@ const RETRY: Duration = Duration::from_secs(60);
 /// Questions at a time.
 const PARALLEL: usize = 4;
 
+/// The leader's duty to ask each target once about each such volume.
 pub struct EmptyStarts {
-    /// By the volume and the name of the target. One that has its answer stays, so that it is not asked again.
-    questions: BTreeMap<(VolumeId, String), AbortOnDropHandle<()>>,
-    turns: Arc<Semaphore>,
-}
-
-impl Default for EmptyStarts {
-    fn default() -> Self {
-        Self { questions: BTreeMap::new(), turns: Arc::new(Semaphore::new(PARALLEL)) }
-    }
-}
-
-impl EmptyStarts {
-    pub fn look(&mut self, control: &Arc<dyn ControlPlane>, state: &dyn ClusterState) {
-        let mut earlier = std::mem::take(&mut self.questions);
-        let Some(cluster) = state.cluster().filter(|cluster| !cluster.backup_targets.is_empty()) else { return };
-        for record in state.volumes().into_iter().filter(|record| has_started_empty(record, state.now())) {
-            let Some(namespace) = namespace_of(&record, state) else { continue };
-            for target in &cluster.backup_targets {
-                let key = (record.id, target.name.clone());
-                let question = earlier.remove(&key).unwrap_or_else(|| {
-                    let control = Arc::clone(control);
-                    let turns = Arc::clone(&self.turns);
-                    let record = Arc::clone(&record);
-                    let question = Question { control, record, namespace: namespace.clone(), target: key.1.clone() };
-                    AbortOnDropHandle::new(skep_io::task::spawn(question.until_answered(turns)))
-                });
-                self.questions.insert(key, question);
-            }
-        }
-    }
-}
-
-struct Question {
     control: Arc<dyn ControlPlane>,
-    record: Arc<ClusterVolume>,
+    turns: Semaphore,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Question {
+    record: VolumeId,
+    name: String,
+    created_at: Timestamp,
     namespace: String,
     target: String,
 }
 
-impl Question {
-    async fn until_answered(self, turns: Arc<Semaphore>) {
-        loop {
-            let turn = turns.acquire().await;
-            let Err(error) = self.ask().await else { return };
-            tracing::debug!(volume = self.record.name(), %error, "earlier backups of a new claim are not known");
-            drop(turn);
-            sleep(RETRY).await;
+#[async_trait]
+impl Duty for EmptyStarts {
+    type Job = Question;
+    type Note = ();
+    const NAME: &'static str = "empty starts";
+
+    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<Question> {
+        let mut questions = BTreeSet::new();
+        let Some(cluster) = state.cluster().filter(|cluster| !cluster.backup_targets.is_empty()) else {
+            return questions;
+        };
+        for record in state.volumes().into_iter().filter(|record| has_started_empty(record, state.now())) {
+            let Some(namespace) = namespace_of(&record, &**state) else { continue };
+            for target in &cluster.backup_targets {
+                questions.insert(Question {
+                    record: record.id,
+                    name: record.name().to_owned(),
+                    created_at: record.meta.created_at,
+                    namespace: namespace.clone(),
+                    target: target.name.clone(),
+                });
+            }
         }
+        questions
     }
 
-    async fn ask(&self) -> Result<(), StackError> {
-        let name = self.record.name();
+    fn due_at(&self, _: &Arc<dyn ClusterState>, _: &Question, runs: Runs<()>) -> Option<Timestamp> {
+        runs.done.is_none().then_some(runs.retry_at(RETRY))
+    }
+
+    async fn run(self: Arc<Self>, question: Question, _: Runs<()>) -> Outcome<()> {
+        let _turn = self.turns.acquire().await;
+        let Err(error) = self.ask(&question).await else { return Outcome::Done(()) };
+        tracing::debug!(volume = question.name, %error, "earlier backups of a new claim are not known");
+        Outcome::Failed
+    }
+}
+
+impl EmptyStarts {
+    pub fn new(control: Arc<dyn ControlPlane>) -> Self {
+        Self { control, turns: Semaphore::new(PARALLEL) }
+    }
+
+    async fn ask(&self, question: &Question) -> Result<(), StackError> {
+        let name = question.name.as_str();
         for volume in [name.to_owned()].into_iter().chain(predecessor(name)) {
-            let BackupList { backups, .. } = self.control.protect()?.backups(Some(&volume), &self.target).await?;
-            let Some(last) = backups.iter().rfind(|backup| backup.at < self.record.meta.created_at) else { continue };
-            let target = self.target.clone();
+            let BackupList { backups, .. } = self.control.protect()?.backups(Some(&volume), &question.target).await?;
+            let Some(last) = backups.iter().rfind(|backup| backup.at < question.created_at) else { continue };
+            let target = question.target.clone();
             let id = last.id.clone();
             let is_part = last.lineage == PART_LINEAGE;
             let found = EarlierBackup { target, volume, id, is_part };
@@ -90,7 +97,7 @@ impl Question {
                 points.empty_starts.insert(name.to_owned(), found.clone());
                 Ok(())
             };
-            return super::change(&*self.control, &self.namespace, record).await.map(drop);
+            return super::change(&*self.control, &question.namespace, record).await.map(drop);
         }
         Ok(())
     }

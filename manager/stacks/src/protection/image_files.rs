@@ -36,30 +36,30 @@ struct Descriptor {
     digest: Digest,
 }
 
-impl Keeper {
-    pub(super) async fn clear_scratch(&self) {
-        let Some((_, folder)) = &self.engine else { return };
-        if let Err(error) = fs::remove_dir_all(folder).await
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(folder = %folder.display(), %error, "the files of images stay");
-        }
+/// Removes the folder that a [`Keeper`] uses for the files of images, as a killed daemon leaves it.
+pub async fn clear_scratch(folder: &Path) {
+    if let Err(error) = fs::remove_dir_all(folder).await
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(folder = %folder.display(), %error, "the files of images stay");
     }
+}
 
+impl Keeper {
     /// Runs `work` while the scratch folder exists. The caller holds [`Self::shared`].
     async fn with_scratch<T>(
         &self,
         folder: &Path,
         work: impl Future<Output = Result<T, StackError>>,
     ) -> Result<T, StackError> {
-        self.clear_scratch().await;
+        clear_scratch(folder).await;
         fs::DirBuilder::new()
             .mode(0o700)
             .create(folder)
             .await
             .map_err(|error| failed(format!("cannot create {} on the leader: {error}", folder.display())))?;
         let result = work.await;
-        self.clear_scratch().await;
+        clear_scratch(folder).await;
         result
     }
 }

@@ -5,17 +5,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::future::join_all;
 use skep_backend::ControlPlane;
+use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
 use skep_backend::image_transfer::SharedManifest;
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_operations::{Backend, documents};
 use skep_proto::model::image_transfer::{FetchImage, ImageCopies, LocalImages};
-use skep_proto::model::{Node, NodeId, NodeState, sent_files};
-use tokio::sync::watch;
+use skep_proto::model::{Node, NodeId, NodeState, Timestamp, sent_files};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::StackError;
 
@@ -26,23 +27,78 @@ const ANSWER: Duration = Duration::from_secs(5);
 const TRANSFER: Duration = Duration::from_secs(1800);
 /// Nodes that are tried for a further copy in one pass.
 const CANDIDATES: usize = 3;
-/// Between two passes while a copy is missing, and otherwise: somebody may have removed an image.
-const INTERVAL: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(900));
+/// Between two passes while a copy is missing.
+const RETRY: Duration = Duration::from_secs(30);
+/// Between two passes otherwise: somebody may have removed an image.
+const INTERVAL: Duration = Duration::from_secs(900);
 /// So many fit into the document.
 const MAX_IMAGES: usize = 3000;
 
-/// Its task begins with the first image that has a digest.
-#[derive(Default)]
+/// The leader's duty. Its one job is a pass over all images.
 pub struct ImageKeeper {
-    /// Of what decides which images are needed, and where they can be.
-    fingerprint: watch::Sender<u64>,
-    task: Option<AbortOnDropHandle<()>>,
+    backend: Backend,
+    settled: Mutex<Settled>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Pass {
+    /// The [`Needs::fingerprint`] at its start.
+    fingerprint: u64,
+    is_complete: bool,
 }
 
 impl ImageKeeper {
-    pub fn look(&mut self, backend: &Backend, state: &dyn ClusterState) {
+    pub fn new(backend: Backend) -> Self {
+        Self { backend, settled: Mutex::default() }
+    }
+}
+
+#[async_trait]
+impl Duty for ImageKeeper {
+    type Job = ();
+    type Note = Pass;
+    const NAME: &'static str = "copies of images";
+
+    fn jobs(&self, _: &Arc<dyn ClusterState>) -> BTreeSet<()> {
+        BTreeSet::from([()])
+    }
+
+    fn due_at(&self, state: &Arc<dyn ClusterState>, _: &(), runs: Runs<Pass>) -> Option<Timestamp> {
+        next_pass(&**state, runs)
+    }
+
+    async fn run(self: Arc<Self>, _job: (), _: Runs<Pass>) -> Outcome<Pass> {
+        // A manager leads a moment before its daemon can reach it.
+        let Ok(control) = self.backend.control() else { return Outcome::Failed };
+        let fingerprint = Needs::of(&*control.state()).fingerprint;
+        let mut settled = self.settled.lock().await;
+        let is_complete = pass(&self.backend, &mut settled).await.unwrap_or_else(|error| {
+            tracing::info!(%error, "the copies of images are not recorded");
+            false
+        });
+        Outcome::Done(Pass { fingerprint, is_complete })
+    }
+}
+
+/// The passes begin with the first image that has a digest.
+fn next_pass(state: &dyn ClusterState, runs: Runs<Pass>) -> Option<Timestamp> {
+    let needs = Needs::of(state);
+    match runs.done {
+        None => needs.has_images.then_some(AT_ONCE),
+        Some(done) if done.note.fingerprint != needs.fingerprint => Some(AT_ONCE),
+        Some(done) => Some(done.at.after(if done.note.is_complete { INTERVAL } else { RETRY })),
+    }
+}
+
+struct Needs {
+    /// Of what decides which images are needed, and where they can be.
+    fingerprint: u64,
+    has_images: bool,
+}
+
+impl Needs {
+    fn of(state: &dyn ClusterState) -> Self {
         let services = state.services();
-        let mut hasher = DefaultHasher::new();
         let images: BTreeSet<_> = services
             .iter()
             .flat_map(|service| service.spec.task.images())
@@ -51,12 +107,9 @@ impl ImageKeeper {
         let record = state
             .document(&skep_proto::model::document::Kind::Images.path("", LocalImages::NAME))
             .map(|document| document.meta.version.0);
+        let mut hasher = DefaultHasher::new();
         (&images, keepers(state), record).hash(&mut hasher);
-        self.fingerprint.send_if_modified(|known| std::mem::replace(known, hasher.finish()) != *known);
-        if self.task.is_none() && (!images.is_empty() || record.is_some()) {
-            self.task =
-                Some(AbortOnDropHandle::new(skep_io::task::spawn(keep(backend.clone(), self.fingerprint.subscribe()))));
-        }
+        Self { fingerprint: hasher.finish(), has_images: !images.is_empty() || record.is_some() }
     }
 }
 
@@ -67,6 +120,8 @@ struct Settled {
     /// Those that none of `nodes` had. Such an image may be a registry's, or lie on a node that was away.
     unfound: BTreeSet<String>,
     nodes: Vec<NodeId>,
+    /// When the interval began.
+    since: Timestamp,
 }
 
 impl Settled {
@@ -80,27 +135,14 @@ impl Settled {
     }
 }
 
-async fn keep(backend: Backend, mut changes: watch::Receiver<u64>) {
-    let mut settled = Settled::default();
-    let mut since = tokio::time::Instant::now();
-    loop {
-        if since.elapsed() >= INTERVAL.1 {
-            settled = Settled::default();
-            since = tokio::time::Instant::now();
-        }
-        let is_complete = pass(&backend, &mut settled).await.unwrap_or_else(|error| {
-            tracing::info!(%error, "the copies of images are not recorded");
-            false
-        });
-        _ = timeout(if is_complete { INTERVAL.1 } else { INTERVAL.0 }, changes.changed()).await;
-    }
-}
-
 /// Returns whether all images have the copies that the cluster has nodes for.
 async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackError> {
     let control = backend.control()?;
     let state = control.current_state().await?;
     let view = Arc::clone(&state);
+    if state.now().since(settled.since) >= INTERVAL {
+        *settled = Settled { since: state.now(), ..Settled::default() };
+    }
     let known = state.local_images()?.images;
     let needed = skep_io::task::spawn_blocking(move || needed(&*view)).await.map_err(crate::stacks::internal)?;
     settled.among(keepers(&*state));
@@ -317,6 +359,22 @@ fn can_keep(node: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Cluster;
+
+    #[test]
+    fn a_pass_is_due_with_the_first_digest_after_a_change_and_after_its_interval() {
+        let mut cluster = Cluster::new();
+        cluster.apply("services: {web: {image: 'web:1'}}");
+        assert_eq!(next_pass(&*cluster.state(), Runs::default()), None);
+        let now = cluster.world.now;
+        let fingerprint = Needs::of(&*cluster.state()).fingerprint;
+        let passed = |is_complete| Runs::default().with(Outcome::Done(Pass { fingerprint, is_complete }), now);
+        assert_eq!(next_pass(&*cluster.state(), passed(true)), Some(now.after(INTERVAL)));
+        assert_eq!(next_pass(&*cluster.state(), passed(false)), Some(now.after(RETRY)));
+        cluster.apply(&format!("services: {{web: {{image: 'web@sha256:{}'}}}}", "a".repeat(64)));
+        assert_eq!(next_pass(&*cluster.state(), Runs::default()), Some(AT_ONCE));
+        assert_eq!(next_pass(&*cluster.state(), passed(true)), Some(AT_ONCE));
+    }
 
     #[test]
     fn an_image_that_loses_its_entry_is_no_longer_settled() {
@@ -332,7 +390,8 @@ mod tests {
         let stayed = NodeId(1);
         let returned = NodeId(2);
         let images = BTreeSet::from(["found", "unfound"].map(str::to_owned));
-        let mut settled = Settled { images, unfound: ["unfound".to_owned()].into(), nodes: vec![stayed] };
+        let mut settled =
+            Settled { images, unfound: ["unfound".to_owned()].into(), nodes: vec![stayed], ..Settled::default() };
         settled.among(vec![stayed]);
         assert_eq!(settled.images.len(), 2);
         settled.among(vec![stayed, returned]);

@@ -1,41 +1,42 @@
-//! The leader's loop. All that a job must not lose is in the stack's [`Points`], so the next leader continues it.
+//! The leader's duty for recovery points: it begins the backups that are due, and runs the stored job of each stack.
+//! All that a job must not lose is in the stack's [`Points`], so the next leader continues it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
 use skep_backend::namespace_objects::NamespaceObjects;
 use skep_backend::protection::PointWork;
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane, Swarm};
+use skep_backend::{ControlError, ControlPlane};
 use skep_io::thread::Workers;
 use skep_operations::Backend;
 use skep_proto::chain;
-use skep_proto::model::Timestamp;
-use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Kind;
-use skep_proto::model::kube::namespace;
-use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::{Job, Points, Stage, Work};
+use skep_proto::model::{NodeId, Timestamp};
 use skep_proto::text::clip;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
-use super::empty_starts::EmptyStarts;
-use super::images::ImageKeeper;
-use super::{CANCELLED, change, failed, has_content, target_of};
+use super::image_files::clear_scratch;
+use super::schedule::{self, Scheduled};
+use super::{CANCELLED, change, failed};
 use crate::{StackError, Stacks};
 
-/// Between two looks at who leads and what is due.
-const TICK: Duration = Duration::from_secs(1);
-/// Between two looks of a job at this manager's own copy of the state.
-const POLL: Duration = Duration::from_millis(100);
+/// Pause after a run that could not finish.
+const RETRY: Duration = Duration::from_secs(1);
+/// The shortest time between two looks of a waiting job at the state. One look may read all services.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Serves one term.
 pub struct Keeper {
-    swarm: Arc<dyn Swarm>,
+    control: Arc<dyn ControlPlane>,
+    node: Option<NodeId>,
     workers: Workers,
     /// Reaches images, and has a folder for their files.
     pub(super) engine: Option<(Backend, PathBuf)>,
@@ -44,7 +45,15 @@ pub struct Keeper {
     pub(super) shared: Mutex<()>,
 }
 
-/// One job, on the leader of one term.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PointJob {
+    /// Writes what `schedule.rs` has decided for a stack.
+    Schedule(String),
+    /// Runs a stored job. A cancellation makes it another one, and so ends the run that is in progress.
+    Stored { stack: String, number: u64, is_cancelled: bool },
+}
+
+/// One run of a stored job.
 pub(super) struct Run {
     pub keeper: Arc<Keeper>,
     pub control: Arc<dyn ControlPlane>,
@@ -52,151 +61,113 @@ pub(super) struct Run {
     number: u64,
 }
 
+#[async_trait]
+impl Duty for Keeper {
+    type Job = PointJob;
+    type Note = ();
+    const NAME: &'static str = "recovery points";
+
+    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<PointJob> {
+        jobs(&**state)
+    }
+
+    fn due_at(&self, state: &Arc<dyn ClusterState>, job: &PointJob, runs: Runs<()>) -> Option<Timestamp> {
+        let at = match job {
+            PointJob::Stored { .. } => AT_ONCE,
+            PointJob::Schedule(stack) => match self.plan(state, stack) {
+                Ok(Scheduled { before, after, .. }) if before != after => AT_ONCE,
+                Ok(Scheduled { next_at, .. }) => next_at?,
+                // The run logs it.
+                Err(_) => return (runs.failures == 0).then_some(AT_ONCE),
+            },
+        };
+        Some(at.max(runs.retry_at(RETRY)))
+    }
+
+    async fn run(self: Arc<Self>, job: PointJob, _: Runs<()>) -> Outcome<()> {
+        match job {
+            PointJob::Schedule(stack) => {
+                let Err(error) = self.schedule(&stack).await else { return Outcome::Done(()) };
+                tracing::debug!(stack, %error, "no backup of the stack is begun");
+            }
+            PointJob::Stored { stack, number, .. } => {
+                let control = Arc::clone(&self.control);
+                let run = Run { keeper: Arc::clone(&self), control, stack, number };
+                let Err(error) = run.attempt().await else { return Outcome::Done(()) };
+                tracing::info!(stack = run.stack, %error, "the work on a stack's backups is repeated");
+            }
+        }
+        Outcome::Failed
+    }
+}
+
+pub(super) fn jobs(state: &dyn ClusterState) -> BTreeSet<PointJob> {
+    let mut jobs: BTreeSet<_> = schedule::stacks(state).into_iter().map(PointJob::Schedule).collect();
+    for document in state.documents(&Kind::Points.prefix()) {
+        // One that cannot be read is a finding.
+        if let Ok(points) = document.read::<Points>()
+            && let Some(job) = points.running()
+        {
+            let stack = document.namespace().to_owned();
+            let is_cancelled = job.error.as_deref() == Some(CANCELLED);
+            jobs.insert(PointJob::Stored { stack, number: job.number, is_cancelled });
+        }
+    }
+    jobs
+}
+
 impl Keeper {
     /// `scratch` is its own, on a disk.
-    pub fn new(backend: Backend, objects: Arc<dyn NamespaceObjects>, scratch: PathBuf) -> Self {
-        let keeper = Self::without_images(Arc::clone(&backend.swarm), Workers::Threads);
+    pub fn new(
+        control: Arc<dyn ControlPlane>,
+        backend: Backend,
+        objects: Arc<dyn NamespaceObjects>,
+        scratch: PathBuf,
+    ) -> Self {
+        let keeper = Self::without_images(control, backend.node(), Workers::Threads);
         Self { engine: Some((backend, scratch)), objects: Some(objects), ..keeper }
     }
 
     /// Where there is no engine and no Kubernetes API, as in the simulation.
-    pub fn without_images(swarm: Arc<dyn Swarm>, workers: Workers) -> Self {
-        Self { swarm, workers, engine: None, objects: None, shared: Mutex::default() }
+    pub fn without_images(control: Arc<dyn ControlPlane>, node: Option<NodeId>, workers: Workers) -> Self {
+        Self { control, node, workers, engine: None, objects: None, shared: Mutex::default() }
     }
 
-    pub async fn run(self, stop: CancellationToken) {
-        let this = Arc::new(self);
-        let terms = async {
-            loop {
-                this.clear_scratch().await;
-                let (control, term) = loop {
-                    if let Some(leading) = this.leading() {
-                        break leading;
-                    }
-                    sleep(TICK).await;
-                };
-                this.lead(control, term).await;
-            }
-        };
-        stop.run_until_cancelled(terms).await;
+    /// Removes the files that cancelled jobs have left.
+    pub async fn end_term(&self) {
+        let Some((_, folder)) = &self.engine else { return };
+        let _shared = self.shared.lock().await;
+        clear_scratch(folder).await;
     }
 
-    fn leading(&self) -> Option<(Arc<dyn ControlPlane>, u64)> {
-        let control = self.swarm.control().ok()?;
-        let term = control.protect().ok()?.points().term_led()?;
-        Some((control, term))
+    fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str) -> Result<Scheduled, StackError> {
+        let work = self.control.protect()?.points();
+        schedule::plan(state, stack, self.objects.as_deref(), |history, protection| {
+            work.next_run(history, protection).map_err(failed)
+        })
     }
 
-    async fn lead(self: &Arc<Self>, control: Arc<dyn ControlPlane>, term: u64) {
-        let mut runs = BTreeMap::new();
-        let mut images = ImageKeeper::default();
-        let mut looked = None;
-        let mut empty_starts = EmptyStarts::default();
-        while self.leading().is_some_and(|(present, own)| own == term && Arc::ptr_eq(&present, &control)) {
-            // Schedules have whole minutes.
-            let state = control.state();
-            let minute = state.now().0 / 60_000;
-            if looked.replace((state.index(), minute)) != looked {
-                if let Some((backend, _)) = &self.engine {
-                    images.look(backend, &*state);
-                }
-                empty_starts.look(&control, &*state);
-                self.schedule(&*control, &state).await;
-                let mut earlier = std::mem::take(&mut runs);
-                for document in control.state().documents(&Kind::Points.prefix()) {
-                    // One that cannot be read is a finding.
-                    let Some(job) = document.read::<Points>().ok().and_then(|points| points.running().cloned()) else {
-                        continue;
-                    };
-                    let stack = document.namespace().to_owned();
-                    let number = job.number;
-                    let key = (stack.clone(), number, job.error.as_deref() == Some(CANCELLED));
-                    let run = Run { keeper: Arc::clone(self), control: Arc::clone(&control), stack, number };
-                    let task = earlier
-                        .remove(&key)
-                        .unwrap_or_else(|| AbortOnDropHandle::new(skep_io::task::spawn(run.finish())));
-                    runs.insert(key, task);
-                }
-            }
-            sleep(TICK).await;
-        }
-    }
-
-    async fn schedule(&self, control: &dyn ControlPlane, state: &Arc<dyn ClusterState>) {
-        let may_write = state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty())
-            && state.document(&restored_path()).is_none();
-        let kinds: &[Kind] = if may_write { &[Kind::Stack, Kind::Namespace, Kind::Points] } else { &[Kind::Points] };
-        let documents = kinds.iter().flat_map(|kind| state.documents(&kind.prefix()));
-        let mut stacks: BTreeSet<_> = documents.map(|document| document.namespace().to_owned()).collect();
-        stacks.extend(state.documents(&format!("{}/", namespace::RESOURCE)).iter().map(|one| one.name().to_owned()));
-        for stack in stacks {
-            if let Err(error) = self.schedule_stack(control, state, &stack, may_write).await {
-                tracing::debug!(stack, %error, "no backup of the stack is begun");
-            }
-        }
-    }
-
-    /// The first backup of a schedule is due at once. A namespace that only the default covers waits for its time, because
-    /// it may have just been created for a restore, which takes the latest backup.
-    async fn schedule_stack(
-        &self,
-        control: &dyn ControlPlane,
-        state: &Arc<dyn ClusterState>,
-        stack: &str,
-        may_write: bool,
-    ) -> Result<(), StackError> {
-        let before = state.points(stack)?;
-        let now = state.now();
-        if before.running().is_some() {
+    async fn schedule(&self, stack: &str) -> Result<(), StackError> {
+        let Scheduled { before, after, .. } = self.plan(&self.control.state(), stack)?;
+        if before == after {
             return Ok(());
         }
-        // Data that a restore has only partly replaced is not worth a backup.
-        let may_save = || may_write && !before.is_stopped() && has_content(&**state, stack);
-        let policy = state.policy(stack)?.filter(|policy| policy.is_on && may_save());
-        let mut points = before.clone();
-        let is_planned = || self.objects.as_ref().is_none_or(|objects| objects.is_planned(state, stack));
-        points.interruption.take_if(|interruption| !interruption.is_stopped && is_planned());
-        if let Some(protection) =
-            policy.map(|policy| policy.protection()).filter(|protection| !protection.schedule.is_empty())
-        {
-            let next = control.protect()?.points().next_run(&points.history, &protection).map_err(failed)?;
-            let is_first = points.history.scheduled_since.0 == 0;
-            if is_first {
-                points.history.scheduled_since = now;
-                points.history.decided_at = now;
+        let if_unchanged = |stored: &mut Points| {
+            if *stored == before {
+                stored.clone_from(&after);
             }
-            let is_due =
-                if is_first { state.document(&Stack::path(stack)).is_some() } else { next.is_some_and(|at| at <= now) };
-            if is_due {
-                points.history.decided_at = now;
-                points.begin(Work::Backup { target: target_of(&**state, stack, "")?, is_scheduled: true });
-            }
-        } else if points.history.scheduled_since.0 > 0 {
-            points.history.scheduled_since = Timestamp(0);
-            points.history.failure = None;
-        }
-        if points != before {
-            change(control, stack, |stored| {
-                if *stored == before {
-                    stored.clone_from(&points);
-                }
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
+            Ok(())
+        };
+        change(&*self.control, stack, if_unchanged).await.map(drop)
     }
 }
 
 impl Run {
-    async fn finish(self) {
-        while let Err(error) = self.attempt().await {
-            tracing::info!(stack = self.stack, %error, "the work on a stack's backups is repeated");
-            sleep(TICK).await;
-        }
-    }
-
     async fn attempt(&self) -> Result<(), StackError> {
+        // A manager leads a moment before its daemon can reach it. A job must not fail for that.
+        if let Some((backend, _)) = &self.keeper.engine {
+            backend.control()?;
+        }
         let Some(job) = self
             .control
             .current_state()
@@ -269,15 +240,15 @@ impl Run {
 
     /// Until `find` has a result. The first state has all earlier writes.
     pub async fn wait_for<T>(&self, find: impl Fn(&Arc<dyn ClusterState>) -> Option<T>) -> Result<T, StackError> {
+        let mut changes = self.control.follow().changes;
         let mut state = self.control.current_state().await?;
         loop {
             self.work()?;
             if let Some(found) = find(&state) {
                 return Ok(found);
             }
-            while self.control.state().index() == state.index() {
-                sleep(POLL).await;
-            }
+            sleep(LOOK_INTERVAL).await;
+            changes.next().await.ok_or(ControlError::NoLeader)?;
             state = self.control.state();
         }
     }
@@ -288,10 +259,10 @@ impl Run {
     }
 
     pub fn stacks(&self) -> Result<Stacks, StackError> {
-        let Keeper { swarm, workers, engine, .. } = &*self.keeper;
+        let Keeper { node, workers, engine, .. } = &*self.keeper;
         match engine {
             Some((backend, _)) => Stacks::new(backend.clone()),
-            None => Ok(Stacks::without_images(Arc::clone(&self.control), swarm.status().node, *workers)),
+            None => Ok(Stacks::without_images(Arc::clone(&self.control), *node, *workers)),
         }
     }
 

@@ -2,8 +2,9 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `keeper` | starts the jobs that are due, and runs them while this manager leads |
-//! | `backup`, `restore`, `garbage` | those jobs |
+//! | `keeper` | the leader's duty: stores the jobs that are due, and runs the stored ones |
+//! | `schedule` | pure: when a stack's next backup is due |
+//! | `backup`, `restore`, `garbage` | the stored jobs |
 //! | `preview_data` | the job that copies the data for a new preview |
 //! | `point` | what a recovery point holds |
 //! | `namespace` | the share of kubectl's objects and pods in those jobs |
@@ -26,9 +27,13 @@ mod placement;
 mod point;
 mod preview_data;
 mod restore;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
+pub use self::empty_starts::EmptyStarts;
+pub use self::image_files::clear_scratch;
+pub use self::images::ImageKeeper;
 pub use self::keeper::Keeper;
 
 use std::sync::Arc;

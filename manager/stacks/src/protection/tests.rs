@@ -1,10 +1,11 @@
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::stack::StackChange;
-use skep_proto::model::stack::points::{Points, Restore, Work};
+use skep_proto::model::stack::points::{Points, Restore, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 
 use super::copy;
+use super::keeper::{self, PointJob};
 use super::point::{Part, Point};
 use crate::testing::Cluster;
 
@@ -133,4 +134,21 @@ fn a_plan_names_the_failed_restore_that_has_removed_the_services() {
     assert_eq!(super::failed_restore("demo", &*cluster.state()), None);
     cluster.remove_services();
     assert!(super::failed_restore("demo", &*cluster.state()).unwrap().contains("no space"));
+}
+
+#[test]
+fn a_cancellation_replaces_the_run_of_a_job_and_its_end_removes_it() {
+    let mut cluster = Cluster::new();
+    let mut stored = |points: &Points| {
+        cluster.put(&Points::path("demo"), points.content());
+        keeper::jobs(&*cluster.state()).into_iter().find(|job| matches!(job, PointJob::Stored { .. }))
+    };
+    let job = |is_cancelled| Some(PointJob::Stored { stack: "demo".into(), number: 1, is_cancelled });
+    let mut points = Points::default();
+    points.begin(Work::Restore(Restore::default()));
+    assert_eq!(stored(&points), job(false));
+    points.job.as_mut().unwrap().error = Some(super::CANCELLED.into());
+    assert_eq!(stored(&points), job(true));
+    points.job.as_mut().unwrap().stage = Stage::Ended;
+    assert_eq!(stored(&points), None);
 }

@@ -24,10 +24,12 @@ use skep_manager::raft::disk::Disk;
 use skep_manager::raft::log::SegmentSizes;
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::tunnel::Tunnel;
+use skep_manager::{Duties, DutyDriver};
 use skep_proto::model::node::NodeHealth;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
+use skep_stack::protection::{EmptyStarts, Keeper};
 use tokio::task::JoinSet;
 
 use super::bucket::Bucket;
@@ -93,6 +95,10 @@ impl Host for Boot {
 
     fn image_pins(&self) -> Arc<dyn PinImages> {
         Arc::new(Absent)
+    }
+
+    fn duties(&self) -> Arc<dyn Duties> {
+        Arc::new(WithoutEngine)
     }
 
     fn repositories(&self) -> Arc<dyn Repositories> {
@@ -172,6 +178,19 @@ impl Host for Boot {
             }
         };
         parts.spawn(async move { stop.run_until_cancelled(announce).await.unwrap_or_default() });
+    }
+}
+
+/// The duties that need neither an engine nor a git host.
+struct WithoutEngine;
+
+#[async_trait]
+impl Duties for WithoutEngine {
+    async fn run(&self, driver: DutyDriver) {
+        let keeper = Keeper::without_images(Arc::clone(&driver.control), Some(driver.node), disk::WORKERS);
+        let points = driver.drive(Arc::new(keeper));
+        let empty_starts = driver.drive(Arc::new(EmptyStarts::new(Arc::clone(&driver.control))));
+        tokio::join!(points, empty_starts);
     }
 }
 

@@ -150,8 +150,6 @@ impl Machine {
             stop: stop.clone(),
         };
         *self.daemon.lock() = Some(daemon);
-        let keeper = skep_stack::protection::Keeper::without_images(swarm.clone(), disk::WORKERS);
-        tokio::spawn(keeper.run(stop.clone()));
         let watched = Arc::clone(&swarm);
         let removal_stop = stop.clone();
         tokio::spawn(async move { watched.watch_removal(removal_stop).await });
