@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use skep_backend::control::ControlError;
 use skep_backend::protection::{PartRestore, PointRun, PointWork, Repositories};
-use skep_core::volumes::protection::{backups, points, targets};
-use skep_proto::model::backup::{BackupHistory, RepositoryAccess};
+use skep_core::volumes::protection::{points, schedule, targets};
+use skep_proto::model::backup::{BackupHistory, BackupTurn, RepositoryAccess};
 use skep_proto::model::protection::Protection;
 use skep_proto::model::schedule::ScheduleError;
 use skep_proto::model::stack::points::{REPOSITORY, Summary};
@@ -31,9 +31,14 @@ impl PointWork for Control {
         targets::access(&self.parts.store.view(), target, repository).map_err(to_control_error)
     }
 
-    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, ScheduleError> {
-        Ok(backups::calendar(&protection.schedule, &protection.time_zone)?
-            .and_then(|calendar| backups::next_run(history, &calendar)))
+    fn turn(
+        &self,
+        history: &BackupHistory,
+        protection: &Protection,
+        now: Timestamp,
+    ) -> Result<BackupTurn, ScheduleError> {
+        let calendar = schedule::calendar(&protection.schedule, &protection.time_zone)?;
+        Ok(schedule::turn(history, calendar.as_ref(), now))
     }
 
     fn secret(&self, name: &str) -> Option<SecretSpec> {

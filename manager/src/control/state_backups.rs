@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skep_backend::control::ControlError;
 use skep_backend::protection::Content;
-use skep_core::volumes::protection::{backups, restored, targets};
+use skep_core::volumes::protection::{restored, schedule, targets};
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{STATE_REPOSITORY, SavedBackup, StateBackupRequest, StateBackups};
 use skep_proto::model::repository::Backup;
@@ -42,7 +42,7 @@ impl Control {
                 if state.restore_mark().is_some() {
                     return None;
                 }
-                backups::next_run(&settings.history, &backups::calendar(&settings.schedule, "").ok()??)
+                schedule::next_run(&settings.history, &schedule::calendar(&settings.schedule, "").ok()??)
             });
             if next.is_some() {
                 return next;
@@ -66,7 +66,7 @@ impl Control {
             }
             if !request.schedule.is_empty() {
                 let schedule = if request.schedule == "never" { "" } else { &request.schedule };
-                let calendar = backups::calendar(schedule, "").map_err(ControlError::invalid_argument)?;
+                let calendar = schedule::calendar(schedule, "").map_err(ControlError::invalid_argument)?;
                 schedule.clone_into(&mut settings.schedule);
                 settings.history.scheduled_since = calendar.map_or(Timestamp(0), |_| (self.parts.clocks.cluster)());
                 settings.history.decided_at = (self.parts.clocks.cluster)();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 pub use skep_cluster::protection::{LocatedVolumes, PartRestore, PointRun};
 use skep_proto::model::backup::{
-    BackupHistory, BackupList, BackupRequest, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
+    BackupHistory, BackupList, BackupRequest, BackupTurn, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
 };
 use skep_proto::model::protection::Protection;
 use skep_proto::model::recovery::RecoveryRequest;
@@ -49,8 +49,13 @@ pub trait PointWork: Send + Sync {
     fn term_led(&self) -> Option<u64>;
     fn repositories(&self) -> &dyn Repositories;
     fn access(&self, target: &str, repository: &str) -> Result<RepositoryAccess, ControlError>;
-    /// When a schedule is due next.
-    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, ScheduleError>;
+    /// What a schedule asks for now, by the rule that volumes follow too. Pure.
+    fn turn(
+        &self,
+        history: &BackupHistory,
+        protection: &Protection,
+        now: Timestamp,
+    ) -> Result<BackupTurn, ScheduleError>;
     /// With its content.
     fn secret(&self, name: &str) -> Option<SecretSpec>;
     /// Has the nodes save the parts, and returns the sequence of their backups. The records get the results.

@@ -74,6 +74,19 @@ pub struct BackupHistory {
     pub restored_at: Timestamp,
 }
 
+/// What the schedule of a volume or a stack asks for at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupTurn {
+    /// The schedule is new.
+    Begin,
+    /// The schedule was removed.
+    End,
+    /// A backup is due, or its retry.
+    Due,
+    /// Nothing is due before this time; `None` without a schedule.
+    Wait(Option<Timestamp>),
+}
+
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_never(at: &Timestamp) -> bool {
     at.0 == 0
@@ -271,6 +284,23 @@ pub struct BackupStatus {
 }
 
 impl BackupHistory {
+    /// Records a decision of its schedule.
+    pub fn record(&mut self, turn: BackupTurn, now: Timestamp) {
+        match turn {
+            BackupTurn::Begin => {
+                self.scheduled_since = now;
+                self.decided_at = now;
+            }
+            BackupTurn::End => {
+                self.scheduled_since = Timestamp(0);
+                self.decided_at = now;
+                self.failure = None;
+            }
+            BackupTurn::Due => self.decided_at = self.decided_at.max(now),
+            BackupTurn::Wait(_) => {}
+        }
+    }
+
     /// Records the end of a backup. It may have failed after it had saved the data.
     pub fn conclude(&mut self, saved: Option<SavedBackup>, error: Option<&str>, requested: bool, now: Timestamp) {
         if self.last.is_none() && saved.is_some() {

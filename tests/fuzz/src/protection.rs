@@ -1,6 +1,6 @@
 //! What users write about backups and standbys: labels, a bucket with its keys, and a recovery password.
 
-use skep_core::volumes::protection::{backups, targets};
+use skep_core::volumes::protection::{schedule, targets};
 use skep_identity::recovery::RecoveryPassword;
 use skep_proto::model::Labels;
 use skep_proto::model::protection::{Hooks, Protection};
@@ -13,7 +13,7 @@ pub fn check(input: &[u8]) {
     let protection = Protection::of(&labels);
     assert!(Protection::read(&labels).ok().is_none_or(|strict| strict == protection));
     assert_eq!(protection.keep.to_string().parse(), Ok(protection.keep));
-    drop((Hooks::read("db", &labels), backups::calendar(&protection.schedule, &protection.time_zone)));
+    drop((Hooks::read("db", &labels), schedule::calendar(&protection.schedule, &protection.time_zone)));
     let value = |key: &str| labels.get(key).map_or("", String::as_str);
     if let Ok(mut bucket) = Bucket::parse(value("url"), value("endpoint"), value("region")) {
         assert!(bucket.prefix.split('/').all(|part| part != ".."));

@@ -143,7 +143,7 @@ impl Keeper {
     fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str) -> Result<Scheduled, StackError> {
         let work = self.control.protect()?.points();
         schedule::plan(state, stack, self.objects.as_deref(), |history, protection| {
-            work.next_run(history, protection).map_err(failed)
+            work.turn(history, protection, state.now()).map_err(failed)
         })
     }
 

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `keeper` | the leader's duty: stores the jobs that are due, and runs the stored ones |
-//! | `schedule` | pure: when a stack's next backup is due |
+//! | `schedule` | pure: applies the core's rule for scheduled backups to a stack |
 //! | `backup`, `restore`, `garbage` | the stored jobs |
 //! | `preview_data` | the job that copies the data for a new preview |
 //! | `point` | what a recovery point holds |
@@ -64,8 +64,8 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
     let state = control.current_state().await?;
     let work = control.protect()?.points();
     policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
-    let next_run = work.next_run(&BackupHistory::default(), &policy.protection());
-    next_run.map_err(|error| StackError::Invalid(error.to_string()))?;
+    let first_turn = work.turn(&BackupHistory::default(), &policy.protection(), state.now());
+    first_turn.map_err(|error| StackError::Invalid(error.to_string()))?;
     if policy.is_on && !policy.protection().target.is_empty() {
         work.access(&policy.protection().target, points::REPOSITORY)?;
     }

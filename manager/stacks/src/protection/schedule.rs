@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_backend::namespace_objects::NamespaceObjects;
 use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
-use skep_proto::model::backup::{BackupHistory, restored_path};
+use skep_proto::model::backup::{BackupHistory, BackupTurn, restored_path};
 use skep_proto::model::document::Kind;
 use skep_proto::model::kube::namespace;
 use skep_proto::model::protection::Protection;
@@ -32,13 +32,15 @@ pub fn stacks(state: &dyn ClusterState) -> BTreeSet<String> {
     stacks
 }
 
-/// The first backup of a schedule is due at once. A namespace that only the default covers waits for its time, because
-/// it may have just been created for a restore, which takes the latest backup.
+/// `rule` is the core's rule for scheduled backups, which volumes follow too.
+///
+/// In addition, a stack's first backup is due as soon as its schedule begins. A namespace that only the default covers
+/// waits for its time, because it may have just been created for a restore, which takes the latest backup.
 pub fn plan(
     state: &Arc<dyn ClusterState>,
     stack: &str,
     objects: Option<&dyn NamespaceObjects>,
-    next_run: impl Fn(&BackupHistory, &Protection) -> Result<Option<Timestamp>, StackError>,
+    rule: impl Fn(&BackupHistory, &Protection) -> Result<BackupTurn, StackError>,
 ) -> Result<Scheduled, StackError> {
     let before = state.points(stack)?;
     let mut after = before.clone();
@@ -51,24 +53,14 @@ pub fn plan(
     // Data that a restore has only partly replaced is not worth a backup.
     let may_save = || may_write(&**state) && !before.is_stopped() && has_content(&**state, stack);
     let policy = state.policy(stack)?.filter(|policy| policy.is_on && may_save());
-    let mut next_at = None;
-    if let Some(protection) = policy.map(|policy| policy.protection()).filter(|own| !own.schedule.is_empty()) {
-        next_at = next_run(&after.history, &protection)?;
-        let is_first = after.history.scheduled_since.0 == 0;
-        if is_first {
-            after.history.scheduled_since = now;
-            after.history.decided_at = now;
-        }
-        let is_due =
-            if is_first { state.document(&Stack::path(stack)).is_some() } else { next_at.is_some_and(|at| at <= now) };
-        if is_due {
-            after.history.decided_at = now;
-            after.begin(Work::Backup { target: target_of(&**state, stack, "")?, is_scheduled: true });
-        }
-    } else if after.history.scheduled_since.0 > 0 {
-        after.history.scheduled_since = Timestamp(0);
-        after.history.failure = None;
+    let protection = policy.map(|policy| policy.protection()).unwrap_or_default();
+    let turn = rule(&before.history, &protection)?;
+    after.history.record(turn, now);
+    let is_first = turn == BackupTurn::Begin && state.document(&Stack::path(stack)).is_some();
+    if is_first || turn == BackupTurn::Due {
+        after.begin(Work::Backup { target: target_of(&**state, stack, "")?, is_scheduled: true });
     }
+    let next_at = if let BackupTurn::Wait(at) = turn { at } else { None };
     Ok(Scheduled { before, after, next_at })
 }
 
@@ -76,4 +68,51 @@ pub fn plan(
 fn may_write(state: &dyn ClusterState) -> bool {
     state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty())
         && state.document(&restored_path()).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_core::volumes::protection::schedule::{calendar, turn};
+    use skep_proto::model::NodeId;
+    use skep_proto::model::backup::{BackupTarget, NodeFolder, Place};
+    use skep_proto::model::document::Stored;
+    use skep_proto::model::stack::points::Stage;
+
+    use super::*;
+    use crate::testing::{Cluster, STACK};
+
+    fn planned(cluster: &Cluster) -> Scheduled {
+        let state = cluster.state();
+        let rule = |history: &BackupHistory, protection: &Protection| {
+            let calendar = calendar(&protection.schedule, &protection.time_zone).unwrap();
+            Ok(turn(history, calendar.as_ref(), state.now()))
+        };
+        plan(&state, STACK, None, rule).unwrap()
+    }
+
+    #[test]
+    fn a_stack_is_saved_once_it_has_a_target_and_then_at_the_times_of_its_schedule() {
+        let mut cluster = Cluster::new();
+        cluster.apply("services: {web: {image: 'web:1'}}\nx-protect: {backup: '@hourly'}");
+        assert_eq!(planned(&cluster).after, Points::default());
+
+        let place = Place::Folder(NodeFolder { node: NodeId(1), hostname: "n1".into(), path: "/backups".into() });
+        let target = BackupTarget { name: "far".into(), place, password: Default::default() };
+        cluster.world.update_cluster(|own| own.backup_targets = vec![target]);
+        assert!(stacks(&*cluster.state()).contains(STACK));
+        let mut points = planned(&cluster).after;
+        assert!(matches!(points.running().unwrap().work, Work::Backup { is_scheduled: true, .. }));
+        cluster.put(&Points::path(STACK), points.content());
+        assert_eq!(planned(&cluster).after, points);
+
+        points.job.as_mut().unwrap().stage = Stage::Ended;
+        cluster.put(&Points::path(STACK), points.content());
+        let waiting = planned(&cluster);
+        assert_eq!(waiting.after, points);
+        cluster.world.now = waiting.next_at.unwrap();
+        assert_eq!(planned(&cluster).after.running().unwrap().number, 2);
+
+        cluster.remove_services();
+        assert_eq!(planned(&cluster).after.history.scheduled_since, Timestamp(0));
+    }
 }

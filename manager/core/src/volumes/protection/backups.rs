@@ -1,45 +1,21 @@
 //! Begins backups and verifications of volumes, and records their results.
 
-use std::time::Duration;
-
 use rand::Rng;
-use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, Moment, VERIFIED_PARTS, Verification};
+use skep_proto::model::backup::{
+    BackupHistory, BackupRequest, BackupRun, BackupTurn, Moment, VERIFIED_PARTS, Verification,
+};
 use skep_proto::model::protection::{Hooks, Protection};
-use skep_proto::model::schedule::{Concurrency, Schedule, ScheduleError};
 use skep_proto::model::transfer::{TransferReport, TransferStage};
 use skep_proto::model::{ClusterVolume, Service, Timestamp};
 use skep_proto::text::clip;
 
-use super::{ProtectionError, Round, check_node, inheritance, labels, restored, targets};
-use crate::cron::Calendar;
+use super::{ProtectionError, Round, check_node, inheritance, labels, restored, schedule, targets};
 use crate::placement::eviction::is_stopping;
 use crate::placement::location;
 use crate::store::{Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 use crate::volumes::moves::request::MoveError;
-
-/// The number of attempts for one scheduled backup. The pause before each retry grows by [`RETRY`].
-const ATTEMPTS: u32 = 3;
-const RETRY: Duration = Duration::from_secs(300);
-
-/// Parses a backup schedule. Returns `None` if the schedule is empty.
-///
-/// # Errors
-/// [`ScheduleError`].
-pub fn calendar(schedule: &str, time_zone: &str) -> Result<Option<Calendar>, ScheduleError> {
-    let times = schedule.to_owned();
-    let time_zone = time_zone.to_owned();
-    let whole = Schedule { times, time_zone, concurrency: Concurrency::Forbid, deadline: None, is_suspended: false };
-    (!schedule.is_empty()).then(|| Calendar::of(&whole)).transpose()
-}
-
-/// Returns when the next scheduled backup is due. Several missed times lead to a single run.
-pub fn next_run(history: &BackupHistory, calendar: &Calendar) -> Option<Timestamp> {
-    let failed = history.failure.as_ref().filter(|failure| !failure.requested && failure.attempts % ATTEMPTS != 0);
-    let retry = failed.map(|failure| failure.at.after(RETRY * (failure.attempts % ATTEMPTS)));
-    retry.into_iter().chain(calendar.first_after(history.decided_at)).min()
-}
 
 /// Returns the name of the target for a volume's backups. An empty name stands for the cluster's only target.
 pub fn target_of(state: &State, record: &ClusterVolume) -> String {
@@ -199,26 +175,25 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     let now = round.now;
     let protection = record.protection();
     let history = record.backups.clone().unwrap_or_default();
-    let calendar = calendar(&protection.schedule, &protection.time_zone).ok().flatten();
-    if calendar.is_some() == (history.scheduled_since.0 == 0) {
-        let scheduled_since = if calendar.is_some() { now } else { Timestamp(0) };
-        // Without a schedule, no later run would clear the failure.
-        let failure = if calendar.is_some() { history.failure } else { None };
-        let history = Some(BackupHistory { scheduled_since, decided_at: now, failure, ..history });
-        return round.change(vec![record], |record| record.backups.clone_from(&history));
+    let calendar = schedule::calendar(&protection.schedule, &protection.time_zone).ok().flatten();
+    let turn = schedule::turn(&history, calendar.as_ref(), now);
+    if matches!(turn, BackupTurn::Begin | BackupTurn::End) {
+        return round.change(vec![record], |record| record.backups.get_or_insert_default().record(turn, now));
     }
     restored::check_may_write(state).ok()?;
     if calendar.is_none() && !is_part(record) {
         return None;
     }
-    let is_due = calendar.and_then(|calendar| next_run(&history, &calendar)).is_some_and(|at| round.has_reached(at));
+    if let BackupTurn::Wait(Some(at)) = turn {
+        round.plan.recheck(at);
+    }
+    let is_due = turn == BackupTurn::Due;
     if !(is_due || history.next_verification().is_some_and(|at| round.has_reached(at))) {
         return None;
     }
     let verification = (!is_due).then_some(Verification { part: history.next_part, parts: VERIFIED_PARTS });
     let decide = |record: &mut ClusterVolume| {
-        let history = record.backups.get_or_insert_default();
-        history.decided_at = history.decided_at.max(if is_due { now } else { Timestamp(0) });
+        record.backups.get_or_insert_default().record(turn, now);
     };
     match prepare(state, record, &target_of(state, record), verification, round.epochs.next()) {
         Ok((mut records, mut run)) => {

@@ -6,7 +6,7 @@ use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
 use skep_proto::settings::{Object, mistakes, normalise};
 
-use super::{ProtectionError, Round, backups, is_protected, is_unique};
+use super::{ProtectionError, Round, is_protected, is_unique, schedule};
 use crate::placement::mounts;
 use crate::store::{Group, State};
 use crate::volumes::group::VolumeGroup;
@@ -30,7 +30,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), String> {
 /// Reads the protection from labels. Also refuses a schedule whose day does not exist.
 fn read(labels: &Labels) -> Result<Protection, String> {
     let protection = protection::check::read(labels).map_err(|error| error.to_string())?;
-    backups::calendar(&protection.schedule, &protection.time_zone).map_err(|error| error.to_string())?;
+    schedule::calendar(&protection.schedule, &protection.time_zone).map_err(|error| error.to_string())?;
     Ok(protection)
 }
 

@@ -15,6 +15,7 @@ pub mod recovery;
 pub mod restore;
 pub mod restored;
 pub mod retirement;
+pub mod schedule;
 mod standbys;
 pub mod targets;
 #[cfg(test)]
