@@ -5,6 +5,7 @@ use std::sync::Arc;
 use skep_backend::authority::Authority;
 use skep_io::task::erase;
 use skep_io::thread::Workers;
+use skep_proto::model::NodeId;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -16,12 +17,13 @@ use crate::gateway::way_in::keeper::Keeper;
 use crate::leases::Grants;
 use crate::membership;
 use crate::raft::Raft;
-use crate::reconcile::{self, Planner, Runner, start_planners};
+use crate::reconcile::{self, DutyDriver, Planner, Runner, start_planners};
 use crate::stacks::StackParts;
 use crate::store::{Propose, Store};
 use crate::upgrade::Migration;
 
 pub struct Leader {
+    pub node: NodeId,
     pub store: Arc<Store>,
     pub raft: Raft,
     pub proposer: Arc<dyn Propose>,
@@ -87,9 +89,19 @@ impl Leader {
         let control = Arc::clone(&self.control);
         let clock = Arc::clone(&self.clocks.cluster);
         parts.spawn(erase(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone())));
+        if let Some(duties) = self.stacks.duties.clone() {
+            let driver = self.duty_driver(stop.clone());
+            parts.spawn(erase(async move { duties.run(driver).await }));
+        }
         let store = Arc::clone(&self.store);
         let proposer = Arc::clone(&self.proposer);
         parts.spawn(erase(membership::role::run(store, self.raft.clone(), proposer, stop.clone())));
+    }
+
+    fn duty_driver(&self, stop: CancellationToken) -> DutyDriver {
+        let store = Arc::clone(&self.store);
+        let clock = Arc::clone(&self.clocks.cluster);
+        DutyDriver { store, clock, control: self.control.clone(), node: self.node, stop }
     }
 
     fn certificates(&self) -> Certificates {

@@ -2,8 +2,9 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `keeper` | starts the jobs that are due, and runs them while this manager leads |
-//! | `backup`, `restore`, `garbage` | those jobs |
+//! | `keeper` | the leader's duty: stores the jobs that are due, and runs the stored ones |
+//! | `schedule` | pure: applies the core's rule for scheduled backups to a stack |
+//! | `backup`, `restore`, `garbage` | the stored jobs |
 //! | `preview_data` | the job that copies the data for a new preview |
 //! | `point` | what a recovery point holds |
 //! | `namespace` | the share of kubectl's objects and pods in those jobs |
@@ -26,9 +27,13 @@ mod placement;
 mod point;
 mod preview_data;
 mod restore;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
+pub use self::empty_starts::EmptyStarts;
+pub use self::image_files::clear_scratch;
+pub use self::images::ImageKeeper;
 pub use self::keeper::Keeper;
 
 use std::sync::Arc;
@@ -59,8 +64,8 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
     let state = control.current_state().await?;
     let work = control.protect()?.points();
     policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
-    let next_run = work.next_run(&BackupHistory::default(), &policy.protection());
-    next_run.map_err(|error| StackError::Invalid(error.to_string()))?;
+    let first_turn = work.turn(&BackupHistory::default(), &policy.protection(), state.now());
+    first_turn.map_err(|error| StackError::Invalid(error.to_string()))?;
     if policy.is_on && !policy.protection().target.is_empty() {
         work.access(&policy.protection().target, points::REPOSITORY)?;
     }
