@@ -5,6 +5,7 @@
 //! reads the clock or generates random numbers by itself.
 
 pub mod command_line;
+mod control_error;
 pub mod digest;
 mod error;
 pub mod git;
@@ -22,4 +23,5 @@ pub mod template;
 pub mod text;
 pub mod units;
 
+pub use control_error::ControlError;
 pub use error::chain;

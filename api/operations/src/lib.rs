@@ -1,4 +1,4 @@
-//! What several APIs do alike, written once on top of the traits of `skep-backend`. No HTTP here.
+//! What several APIs do alike, written once on top of the traits of `skep-backend` and `skep-control`. No HTTP here.
 //!
 //! [`Backend`] joins those traits. Its methods are the use cases that call several of them, such as finding a
 //! container's node ([`locate`]) and merging the logs of a service ([`logs`]).

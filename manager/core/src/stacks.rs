@@ -11,14 +11,17 @@
 //!   errors, such as a change of the leader, are never reported.
 //! - A round has a limited number of plans, so it ends even if the stack never settles.
 
+mod planner;
+
 use std::mem::discriminant;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use skep_cluster::ControlError;
-use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, Step};
 use skep_proto::model::Timestamp;
+
+pub use self::planner::*;
 
 /// Pause after a plan of which no step succeeded.
 const RETRY: Duration = Duration::from_secs(2);

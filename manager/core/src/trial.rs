@@ -14,41 +14,42 @@ use std::sync::Arc;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skep_cluster::ControlError;
-use skep_cluster::admission::Trial;
 use skep_cluster::stacks::Step;
-use skep_cluster::state::ClusterState;
 use skep_proto::model::ServiceSpec;
 
 use crate::admission::refusal::to_control_error;
 use crate::admission::{addresses, ports, routes, steps};
-use crate::store::State;
 use crate::view::View;
 
-pub struct StateCopy {
-    state: Arc<State>,
+/// A private copy of the state that takes steps as the leader does.
+pub struct Trial {
+    state: View,
     /// A seeded generator is enough, because the ids of a copy are never stored.
     ids: StdRng,
 }
 
-impl StateCopy {
-    pub fn of(state: Arc<State>) -> Self {
-        Self { ids: StdRng::seed_from_u64(!state.index()), state }
+impl Trial {
+    pub fn of(state: &View) -> Self {
+        Self { state: View(Arc::clone(&state.0)), ids: StdRng::seed_from_u64(!state.index()) }
     }
-}
 
-impl Trial for StateCopy {
-    fn execute(&mut self, step: Step) -> Result<(), ControlError> {
-        let group = steps::admit(step.into(), &self.state, &mut self.ids)?;
-        self.state = Arc::new(self.state.after(group).map_err(to_control_error)?);
+    /// # Errors
+    /// The refusal that the cluster would answer. The copy is then unchanged.
+    pub fn execute(&mut self, step: Step) -> Result<(), ControlError> {
+        let group = steps::admit(step.into(), &self.state.0, &mut self.ids)?;
+        let after = self.state.0.after(group).map_err(to_control_error)?;
+        self.state = View(Arc::new(after));
         Ok(())
     }
 
-    fn state(&self) -> Arc<dyn ClusterState> {
-        Arc::new(View(Arc::clone(&self.state)))
+    /// The copy after the steps so far.
+    pub fn state(&self) -> &View {
+        &self.state
     }
 
-    fn rivals(&self, spec: &ServiceSpec) -> BTreeSet<String> {
-        let state = &self.state;
+    /// The names of the other services that have a port, a route or a fixed address that the spec needs.
+    pub fn rivals(&self, spec: &ServiceSpec) -> BTreeSet<String> {
+        let state = &self.state.0;
         let all = [ports::rivals(spec, state), routes::rivals(spec, state), addresses::rivals(spec, state)];
         let names = all.into_iter().flatten().map(|service| &service.spec.annotations.name);
         names.filter(|name| **name != spec.annotations.name).cloned().collect()

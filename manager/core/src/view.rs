@@ -1,151 +1,143 @@
-//! Versions of the store as APIs see them.
+//! Versions of the store as APIs and the planners of stacks read them.
+//!
+//! A [`View`] wraps one [`State`], and answers by ids and names where the store uses handles and rows.
+//!
+//! Guarantees:
+//! - A view never changes, and is read without locks. It is cheap to keep for a while.
+//! - Objects that are being removed are left out, and so is the content of secrets. Other crates cannot reach the
+//!   state behind a view.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_cluster::admission::{Review, Trial};
-use skep_cluster::apply::{Decision, Facts, History, Proposal, Remarks, Resolved};
-use skep_cluster::release::{ReadReplaced, ReleaseStatus, StoredRelease};
-use skep_cluster::stacks::Action;
-use skep_cluster::state::{
-    ClusterState, CrowdedMember, DocumentChange, GroupFit, HeldMember, ServiceGroup, TaskCounts, TasksRevision,
-};
-use skep_proto::model::document::Unreadable;
+use skep_proto::model::document::{Kind, Unreadable};
+use skep_proto::model::image_transfer::LocalImages;
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::points::Points;
+use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::stack::previews::{self, Preview, Previews};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
     SecretSpec, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId, Timestamp,
 };
 
-use crate::admission::review::review;
-use crate::apply;
+use crate::admission::review::{Review, review};
 use crate::orchestrator::in_place;
+use crate::orchestrator::rollout::{self, Rollout};
+use crate::placement::distance::{self, CrowdedMember};
 use crate::placement::eviction::{MustMove, must_move};
 use crate::placement::filter::{suits, takes_tasks};
-use crate::store::{Reference, State, TaskRow};
-use crate::trial::StateCopy;
+use crate::placement::groups::{GroupFit, ServiceGroup};
+use crate::placement::holder::{self, HeldMember};
+use crate::store::{DocumentChange, Reference, State, TaskRow, TasksRevision};
 
-/// A version of the store.
-pub struct View(pub Arc<State>);
+/// One version of the cluster's state.
+pub struct View(pub(crate) Arc<State>);
 
-impl ClusterState for View {
-    fn index(&self) -> u64 {
+impl View {
+    pub fn new(state: Arc<State>) -> Self {
+        Self(state)
+    }
+
+    /// Raft index of the last change that this version contains.
+    pub fn index(&self) -> u64 {
         self.0.index()
     }
 
-    fn now(&self) -> Timestamp {
+    /// The cluster's time.
+    pub fn now(&self) -> Timestamp {
         self.0.now()
     }
 
-    fn ahead(&self) -> Duration {
+    /// How far that is ahead of this manager's clock, because a leader's clock was.
+    pub fn ahead(&self) -> Duration {
         self.0.ahead()
     }
 
-    fn cluster(&self) -> Option<Arc<Cluster>> {
+    pub fn cluster(&self) -> Option<Arc<Cluster>> {
         self.0.cluster().cloned()
     }
 
-    fn nodes(&self) -> Vec<Arc<Node>> {
+    pub fn nodes(&self) -> Vec<Arc<Node>> {
         self.0.nodes().values().cloned().collect()
     }
 
-    fn node(&self, id: NodeId) -> Option<Arc<Node>> {
+    pub fn node(&self, id: NodeId) -> Option<Arc<Node>> {
         self.0.nodes().get(id).cloned()
     }
 
-    fn services(&self) -> Vec<Arc<Service>> {
+    pub fn services(&self) -> Vec<Arc<Service>> {
         self.0.services().values().filter(|service| !service.pending_delete).cloned().collect()
     }
 
-    fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
+    pub fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
         self.0.services().get(id).filter(|service| !service.pending_delete).cloned()
     }
 
-    fn service_named(&self, name: &str) -> Option<Arc<Service>> {
+    pub fn service_named(&self, name: &str) -> Option<Arc<Service>> {
         self.0.services().named(name).cloned()
     }
 
-    fn services_being_removed(&self) -> Vec<Arc<Service>> {
+    /// The removed services whose tasks have not all ended.
+    pub fn services_being_removed(&self) -> Vec<Arc<Service>> {
         self.0.services().values().filter(|service| service.pending_delete).cloned().collect()
     }
 
-    fn nodes_for(&self, service: &Service) -> u64 {
+    /// The number of nodes that would get a task of a global service now.
+    pub fn nodes_for(&self, service: &Service) -> u64 {
         let is_wanted = |node: &&Arc<Node>| takes_tasks(node) && suits(node, &service.spec.task);
         self.0.nodes().values().filter(is_wanted).count() as u64
     }
 
-    fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
+    /// A node for each group, as the scheduler sees it.
+    pub fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
         crate::placement::groups::fit(&self.0, groups)
     }
 
-    fn held_members(&self, service: ServiceId) -> Vec<HeldMember> {
-        crate::placement::holder::held(&self.0, service)
+    /// The members of a StatefulSet that wait for nothing but a lost node.
+    pub fn held_members(&self, service: ServiceId) -> Vec<HeldMember> {
+        holder::held(&self.0, service)
     }
 
-    fn crowded_members(&self) -> Vec<CrowdedMember> {
-        crate::placement::distance::crowded(&self.0)
+    /// The members that run beside another one, and could run apart.
+    pub fn crowded_members(&self) -> Vec<CrowdedMember> {
+        distance::crowded(&self.0)
     }
 
-    fn trial(&self) -> Box<dyn Trial> {
-        Box::new(StateCopy::of(Arc::clone(&self.0)))
-    }
-
-    fn review(&self, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Review {
+    /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
+    pub fn review(&self, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Review {
         review(before, after, &self.0)
     }
 
-    fn task_counts(&self, service: ServiceId) -> TaskCounts {
+    /// Running and desired tasks of a service.
+    pub fn task_counts(&self, service: ServiceId) -> TaskCounts {
         self.0.services().get(service).map(|service| task_counts(service, &self.0)).unwrap_or_default()
     }
 
-    fn rollout(&self, service: &Service, now: Timestamp) -> skep_cluster::state::Rollout {
-        crate::orchestrator::rollout::of(&self.0, service, now)
+    /// How far the tasks of a service's spec in force have come.
+    pub fn rollout(&self, service: &Service, now: Timestamp) -> Rollout {
+        rollout::of(&self.0, service, now)
     }
 
-    fn resolve_storage(&self, proposal: &Proposal<'_>, history: &History, facts: &Facts) -> Resolved {
-        apply::storage::resolve(proposal.wanted, history.last_wanted(), self, facts, proposal.how)
-    }
-
-    fn new_images(&self, proposal: &Proposal<'_>, history: &History) -> BTreeMap<String, String> {
-        apply::new_images(proposal, history, self)
-    }
-
-    fn decide_apply(
-        &self,
-        proposal: &Proposal<'_>,
-        history: History,
-        remarks: Remarks,
-    ) -> Result<Decision, Unreadable> {
-        apply::decide(proposal, history, remarks, self)
-    }
-
-    fn completed_one_offs(&self, wanted: &Wanted) -> BTreeSet<String> {
-        apply::one_offs::completed_of(wanted, self)
-    }
-
-    fn plan_releases(&self, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
-        crate::release::plan(self, stack, read, now)
-    }
-
-    fn release_status(&self, release: &StoredRelease, now: Timestamp) -> ReleaseStatus {
-        crate::release::status::of_release(self, release, now)
-    }
-
-    fn tasks(&self) -> Vec<Task> {
+    /// All tasks, those that have ended included.
+    pub fn tasks(&self) -> Vec<Task> {
         self.0.tasks().collect()
     }
 
-    fn tasks_of(&self, service: ServiceId) -> Vec<Task> {
+    /// Tasks of a service by slot, those that have ended included.
+    pub fn tasks_of(&self, service: ServiceId) -> Vec<Task> {
         self.0.tasks_of_service(service)
     }
 
-    fn tasks_revision(&self, service: ServiceId) -> Option<TasksRevision> {
+    /// Two versions of the state in which this is the same have the same [`Self::tasks_of`], except for the ids of nodes
+    /// and networks that were removed in between. `None` if it does not exist.
+    pub fn tasks_revision(&self, service: ServiceId) -> Option<TasksRevision> {
         self.0.tasks_revision(service)
     }
 
-    fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task> {
+    /// Tasks in one slot of a service, or of a global service (slot 0) on one node, those that have ended included.
+    pub fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task> {
         let state = &self.0;
         let key = match (slot, node) {
             (0, node) => node.and_then(|node| state.nodes().reference(node)).map_or(u32::MAX, |node| node.handle()),
@@ -155,61 +147,121 @@ impl ClusterState for View {
         rows.filter_map(|(handle, _)| state.task_at(handle)).collect()
     }
 
-    fn tasks_on(&self, node: NodeId) -> Vec<Task> {
+    pub fn tasks_on(&self, node: NodeId) -> Vec<Task> {
         self.0.tasks_on_node(node)
     }
 
-    fn task(&self, id: TaskId) -> Option<Task> {
+    pub fn task(&self, id: TaskId) -> Option<Task> {
         self.0.task(id)
     }
 
-    fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId> {
+    /// Ids of tasks whose text starts with `prefix`.
+    pub fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId> {
         self.0.task_ids_by_prefix(prefix).collect()
     }
 
-    fn restarted_tasks(&self, prefix: &str) -> Vec<TaskId> {
+    /// Tasks that continue a pod ([`Task::restart`]) whose id starts with `prefix`.
+    pub fn restarted_tasks(&self, prefix: &str) -> Vec<TaskId> {
         self.0.restarted_tasks(prefix)
     }
 
-    fn networks(&self) -> Vec<Arc<Network>> {
+    pub fn networks(&self) -> Vec<Arc<Network>> {
         self.0.networks().values().filter(|network| !network.pending_delete).cloned().collect()
     }
 
-    fn network(&self, id: NetworkId) -> Option<Arc<Network>> {
+    pub fn network(&self, id: NetworkId) -> Option<Arc<Network>> {
         self.0.networks().get(id).filter(|network| !network.pending_delete).cloned()
     }
 
-    fn secrets(&self) -> Vec<Arc<Secret>> {
+    /// Without content.
+    pub fn secrets(&self) -> Vec<Arc<Secret>> {
         self.0.secrets().values().map(|secret| Arc::new(without_data(secret))).collect()
     }
 
-    fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool {
+    /// Whether a secret has this content.
+    pub fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool {
         self.0.secrets().get(id).is_some_and(|secret| secret.spec.data.0 == content)
     }
 
-    fn configs(&self) -> Vec<Arc<Config>> {
+    pub fn configs(&self) -> Vec<Arc<Config>> {
         self.0.configs().values().cloned().collect()
     }
 
-    fn volumes(&self) -> Vec<Arc<ClusterVolume>> {
+    /// The records of the current copies of volumes.
+    pub fn volumes(&self) -> Vec<Arc<ClusterVolume>> {
         self.0.volumes().values().cloned().collect()
     }
 
-    fn document(&self, path: &str) -> Option<Arc<Document>> {
+    pub fn document(&self, path: &str) -> Option<Arc<Document>> {
         self.0.documents().named(path).cloned()
     }
 
-    fn document_with(&self, id: DocumentId) -> Option<Arc<Document>> {
+    /// An empty one if none is stored.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn stack(&self, name: &str) -> Result<Stack, Unreadable> {
+        self.document(&Stack::path(name)).map_or_else(|| Ok(Stack::new(name)), |stored| stored.read())
+    }
+
+    /// See [`Policy::in_force`].
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn policy(&self, stack: &str) -> Result<Option<Policy>, Unreadable> {
+        Policy::in_force(stack, |path| self.document(path))
+    }
+
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn points(&self, stack: &str) -> Result<Points, Unreadable> {
+        self.document(&Points::path(stack)).map_or_else(|| Ok(Points::default()), |stored| stored.read())
+    }
+
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn previews(&self, project: &str) -> Result<Previews, Unreadable> {
+        self.document(&Previews::path(project)).map_or_else(|| Ok(Previews::default()), |document| document.read())
+    }
+
+    /// `None` for a stack that is no preview.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn preview(&self, stack: &str) -> Result<Option<Preview>, Unreadable> {
+        let Some(project) = previews::project_of(stack) else { return Ok(None) };
+        Ok(self.previews(project)?.stacks.remove(stack))
+    }
+
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn local_images(&self) -> Result<LocalImages, Unreadable> {
+        self.document(&Kind::Images.path("", LocalImages::NAME))
+            .map_or_else(|| Ok(LocalImages::default()), |stored| stored.read())
+    }
+
+    pub fn document_with(&self, id: DocumentId) -> Option<Arc<Document>> {
         self.0.documents().get(id).cloned()
     }
 
-    fn documents(&self, prefix: &str) -> Vec<Arc<Document>> {
+    /// Documents whose path starts with `prefix` (`pods/shop/`), sorted by path.
+    pub fn documents(&self, prefix: &str) -> Vec<Arc<Document>> {
         self.0.documents().named_with_prefix(prefix).cloned().collect()
     }
 
-    fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>> {
+    /// Each change of a Kubernetes object after the version `index`, oldest first; `None` if they are no longer all known.
+    pub fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>> {
         self.0.document_changes(index)
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TaskCounts {
+    pub running: u64,
+    /// Tasks that the spec asks for.
+    pub desired: u64,
+    /// Completed tasks of a job's current iteration.
+    pub completed: u64,
 }
 
 /// The numbers of `docker service ls`.

@@ -1,4 +1,4 @@
-//! What people and their tools are shown of a cluster, computed from what `skep-backend` returns.
+//! What people and their tools are shown of a cluster, computed from what `skep-control` returns.
 //!
 //! [`overview`] joins the objects of one state, and [`findings`] lists what is wrong in it. The dashboard, [`top`],
 //! [`metrics`], [`notifications`] and [`doctor`] all read that one list, which [`observer`] makes once for all readers.

@@ -30,12 +30,11 @@ use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, Labels, Network, Timestamp};
 
-use super::BoxDuplex;
 use super::build::Builder;
-use super::control::Reference;
 use super::events::EventFeed;
 use super::image_transfer::{Archive, RemoteArchive, SharedManifest};
 use super::limits::LimitSupport;
+use super::{BoxDuplex, Reference};
 
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {

@@ -70,7 +70,7 @@ pub async fn needed_volumes(managers: &Managers, names: Vec<String>) -> Result<V
     }
 }
 
-/// See [`skep_backend::Swarm::other_owners`].
+/// See `Swarm::other_owners` of `skep-control`.
 pub async fn other_owners(managers: &Managers, names: Vec<String>) -> Option<BTreeMap<String, String>> {
     let names = &Names { names };
     let asking = managers.request(|manager| async move { VolumesClient::new(manager).owners(names.clone()).await });

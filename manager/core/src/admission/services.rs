@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use rand::Rng;
 use skep_cluster::ControlError;
-use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
 use skep_proto::model::extensions::{Extensions, remove_marks};
 use skep_proto::model::kube::namespace::{POD_NETWORK, dns_label};
@@ -14,12 +13,33 @@ use skep_proto::model::pre_deploy::PreDeployRun;
 use skep_proto::model::service::{Endpoint, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
-use skep_proto::model::{Dialect, Meta, Service, ServiceId, ServiceSpec, autoscale};
+use skep_proto::model::{Dialect, Meta, Service, ServiceId, ServiceSpec, Version, autoscale};
 use skep_proto::settings::{self, mistakes};
 
 use super::{addresses, lookup, networks, ports, routes, spec, workloads};
 use crate::orchestrator::clearance::{self, Cause};
 use crate::store::{Change, Group, State};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct ServiceUpdate {
+    /// The version that the client read.
+    pub at: Version,
+    /// The new spec. Without a registry credential, the credential of the current spec is kept.
+    pub spec: ServiceSpec,
+    /// Return to the previous spec and ignore `spec`.
+    pub rollback: bool,
+    /// Keep the registry credential of the previous spec instead of that of the current one.
+    pub auth_from_previous: bool,
+    /// The client knows `privileged` and `devices`, so a spec without them removes them.
+    pub knows_privileges: bool,
+}
+
+impl ServiceUpdate {
+    /// For a caller that has the spec as the model.
+    pub fn new(at: Version, spec: ServiceSpec) -> Self {
+        Self { at, spec, rollback: false, auth_from_previous: false, knows_privileges: true }
+    }
+}
 
 pub fn create(id: ServiceId, spec: ServiceSpec, cause: Cause, state: &State) -> Result<Change, ControlError> {
     Ok(Change::create(&created(id, spec, cause, state)?))

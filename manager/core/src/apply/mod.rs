@@ -8,24 +8,28 @@
 //! | `one_offs` | which migrations and jobs run again |
 //! | `order`, `trial` | an order of the changes that the admission accepts |
 //! | `begin` | the release: what it waits for, takes over, and keeps for an undo |
+//!
+//! `proposal`, `facts`, `history`, `files` and `change` define what a caller passes in and gets back.
 
 mod begin;
+mod change;
 mod environments;
+mod facts;
+mod files;
 mod first_start;
 mod guards;
+mod history;
 mod observe;
-pub(crate) mod one_offs;
+pub mod one_offs;
 mod order;
 pub mod plan;
+mod proposal;
 pub(crate) mod storage;
 mod trial;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::{
-    Accepted, Apply, Base64, Change, Decision, History, Object, Proposal, Remarks, digest, successors,
-};
 use skep_cluster::state::ClusterState;
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::document::Unreadable;
@@ -37,10 +41,18 @@ use skep_proto::model::stack::revision::{Revision, are_same};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
+pub use self::change::{Change, Object, Outdated, Restore, digest, successors};
+pub use self::facts::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
+pub use self::files::{File, FileContent, files};
+pub use self::history::History;
 use self::plan::{Observed, plan, remembered};
+pub use self::proposal::*;
 
-/// See [`ClusterState::decide_apply`].
-pub(crate) fn decide(
+/// Plans an apply, tries it on a copy, and returns what is to be written.
+///
+/// # Errors
+/// If the stack's document cannot be read.
+pub fn decide(
     proposal: &Proposal<'_>,
     mut history: History,
     remarks: Remarks,
@@ -112,12 +124,14 @@ pub(crate) fn decide(
     Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: Some(accepted), apply })
 }
 
-/// See [`ClusterState::new_images`].
-pub(crate) fn new_images(
-    proposal: &Proposal<'_>,
-    history: &History,
-    state: &dyn ClusterState,
-) -> BTreeMap<String, String> {
+/// Decides what the mounts of a Compose file become, and where its services run. Without the facts that the result
+/// asks for, it is provisional.
+pub fn resolve_storage(proposal: &Proposal<'_>, history: &History, facts: &Facts, state: &View) -> Resolved {
+    storage::resolve(proposal.wanted, history.last_wanted(), state, facts, proposal.how)
+}
+
+/// The images of the services of Compose files whose tasks the proposal creates or replaces, by service.
+pub fn new_images(proposal: &Proposal<'_>, history: &History, state: &dyn ClusterState) -> BTreeMap<String, String> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, history);
     let image = |step: Step| match step {

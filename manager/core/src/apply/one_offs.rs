@@ -119,7 +119,7 @@ pub fn completed(last: Option<&Revision>, state: &dyn ClusterState) -> Option<BT
     Some(completed_of(&last?.wanted, state))
 }
 
-/// See [`ClusterState::completed_one_offs`].
+/// The services of a stack that run once for each change, and have completed.
 pub fn completed_of(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
     let specs = specs(wanted);
     let names = one_offs(&specs).map(|spec| spec.annotations.name.clone());

@@ -2,15 +2,47 @@
 
 use std::collections::BTreeMap;
 
-use skep_cluster::state::Rollout;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, pre_deploy};
+use skep_proto::model::{Service, ServiceMode, TaskId, TaskState, Timestamp, pre_deploy};
 
 use super::dependency::{self, FAILURES};
 use super::restart::Decision;
 use super::{MustMove, in_place, must_move, slot, update_failure};
 use crate::store::{State, TaskRow};
+
+/// How far the tasks of a service's spec in force have come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rollout {
+    /// Slots.
+    pub wanted: u64,
+    /// Slots whose task runs or has completed. Those of a job or a migration must have completed.
+    pub ready: u64,
+    /// When the last of them became ready.
+    pub ready_at: Timestamp,
+    /// The last change of a task that is not in a loop of restarts.
+    pub changed_at: Timestamp,
+    /// A task of this spec may have run its program, also on a node that is lost.
+    pub has_started: bool,
+    /// A task with data is alive, but late or unhealthy. It is left running.
+    pub may_be_converting: bool,
+    /// Something takes its time without an error: a pull, a start, a job, a migration, the move of a volume.
+    pub is_busy: bool,
+    /// The last failure of a slot that keeps failing.
+    pub looping_at: Option<Timestamp>,
+    /// The restart policy allows a slot no further attempt.
+    pub has_given_up: bool,
+    /// Tasks exit with 0, and are started again.
+    pub restarts_after_success: bool,
+    /// The newest failed task of this spec, unless its slot is ready.
+    pub failed: Option<TaskId>,
+    /// The newest failed task of any spec, and when it failed.
+    pub last_failure: Option<(Timestamp, TaskId)>,
+    /// A live task that is not ready.
+    pub waiting: Option<TaskId>,
+    /// A migration of an earlier spec, which is left to end.
+    pub earlier_migration: Option<TaskId>,
+}
 
 pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
     let mut rollout = Rollout::default();

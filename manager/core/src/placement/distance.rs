@@ -10,13 +10,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::state::CrowdedMember;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, Workload};
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::kube::placement::{self, WeightedTerm};
 use skep_proto::model::volume::VolumeUser;
-use skep_proto::model::{Labels, NodeId, Service, ServiceMode, Timestamp};
+use skep_proto::model::{Labels, NodeId, Service, ServiceId, ServiceMode, Timestamp};
 
 use super::targets::Targets;
 use super::{holder, mounts};
@@ -186,7 +185,23 @@ impl Avoided {
     }
 }
 
-/// See [`skep_cluster::state::ClusterState::crowded_members`]. It returns one member of a service at most.
+/// A member on the node of another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CrowdedMember {
+    pub service: ServiceId,
+    pub namespace: String,
+    /// The names of the two: of a StatefulSet's pod, or else of the service.
+    pub name: String,
+    pub beside: String,
+    pub node: NodeId,
+    /// A node without members that can take it.
+    pub free: NodeId,
+    /// A volume that it would follow there.
+    pub volume: Option<String>,
+    pub since: Timestamp,
+}
+
+/// See [`crate::view::View::crowded_members`]. It returns one member of a service at most.
 pub fn crowded(state: &State) -> Vec<CrowdedMember> {
     let services = state.services().iter().filter(|(_, one)| !one.pending_delete && concerns(one) && is_member(one));
     let mut on_nodes = BTreeMap::<_, Vec<&TaskRow>>::new();

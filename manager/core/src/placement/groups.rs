@@ -2,12 +2,29 @@
 
 use std::sync::Arc;
 
-use skep_cluster::state::{GroupFit, ServiceGroup};
 use skep_proto::model::service::Endpoint;
-use skep_proto::model::{Meta, Service, ServiceId, ServiceMode, ServiceSpec};
+use skep_proto::model::status::Rejections;
+use skep_proto::model::{Meta, NodeId, Service, ServiceId, ServiceMode, ServiceSpec};
 
 use super::columns::{Bits, Cache, Columns, Refused};
 use crate::store::{Reference, SharedSpec, State};
+
+/// Services that have to run on one node, with the specs that they are about to get.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceGroup {
+    pub services: Vec<ServiceSpec>,
+    /// Empty for any.
+    pub nodes: Vec<NodeId>,
+    pub preferred: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GroupFit {
+    Node(NodeId),
+    /// No node of the cluster would take a task of this member, even alone.
+    NoNodeFor(String, Rejections),
+    NotTogether(Rejections),
+}
 
 /// Returns for each group the least loaded node that has room for it, after the earlier groups have been placed.
 pub fn fit(state: &State, groups: &[ServiceGroup]) -> Vec<GroupFit> {

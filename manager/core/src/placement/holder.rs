@@ -4,14 +4,21 @@
 //! A lost node reports no exit. Its task holds the member until the node comes back, or until the managers mark the
 //! task as orphaned. `orchestrator/members.rs` says when they do.
 
-use skep_cluster::state::HeldMember;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::status::Reason;
-use skep_proto::model::{Service, ServiceId, TaskState};
+use skep_proto::model::{NodeId, Service, ServiceId, TaskState};
 
 use super::eviction::{MustMove, must_move};
 use super::mounts;
 use crate::store::{ServiceRef, State, TaskRow};
+
+/// A member that is not replaced, because its last task may still run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldMember {
+    pub slot: u32,
+    /// The lost node of that task.
+    pub node: NodeId,
+}
 
 /// Whether the service's slots are members, which have one holder each.
 pub(crate) fn has_members(service: &Service) -> bool {
@@ -79,7 +86,7 @@ pub(crate) fn has_data(state: &State, holder: &TaskRow) -> bool {
     mounts::of_task(state, holder).iter().any(|volume| state.volume_on(&volume.name, node.id).is_some())
 }
 
-/// See [`skep_cluster::state::ClusterState::held_members`].
+/// See [`crate::view::View::held_members`].
 pub fn held(state: &State, id: ServiceId) -> Vec<HeldMember> {
     let holders = state.services().get(id).and_then(|service| Holders::of(state, service));
     let Some((holders, service)) = holders.zip(state.services().reference(id)) else { return Vec::new() };

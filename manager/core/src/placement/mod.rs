@@ -20,11 +20,11 @@
 pub(crate) mod affinity;
 pub(crate) mod budget;
 pub(crate) mod columns;
-pub(crate) mod distance;
+pub mod distance;
 pub mod eviction;
 pub mod filter;
 pub mod groups;
-pub(crate) mod holder;
+pub mod holder;
 pub mod location;
 pub mod mounts;
 pub mod rank;

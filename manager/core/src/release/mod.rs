@@ -6,21 +6,32 @@
 //! | `judge` | whether a release has succeeded or failed |
 //! | `undo_choice` | which services are rolled back after a failure |
 //! | `undo` | the steps of the undo |
-//! | `status` | what a client is shown |
+//! | `status`, `as_configs` | what a client is shown |
+//!
+//! `stored`, `packed`, `replaced` and `member` read a release and its services from the state.
 
+pub mod as_configs;
 mod judge;
-pub(crate) mod status;
+mod member;
+mod packed;
+mod replaced;
+pub mod status;
+mod stored;
 mod undo;
 mod undo_choice;
 
 use std::time::Duration;
 
-use skep_cluster::release::{ABANDONED_AFTER, ReadReplaced, StoredRelease};
 use skep_cluster::stacks::Action;
 use skep_proto::model::Timestamp;
 use skep_proto::model::stack::release::{Release, State, Written};
 
 use self::judge::Verdict;
+pub use self::member::{Member, STARTED};
+pub use self::packed::{Field, PART_BYTES};
+pub use self::replaced::{Earlier, ReadReplaced, Replaced, with_network_names};
+pub use self::status::{ReleaseStatus, ServiceStatus};
+pub use self::stored::*;
 use crate::view::View;
 
 /// The intervals at which an open release is checked. The second applies once the release has not changed for a minute,
@@ -28,7 +39,8 @@ use crate::view::View;
 const POLL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 const LARGE: usize = 100;
 
-/// Returns the leader's next steps for the open releases of a stack, and the time at which to plan again.
+/// Returns the leader's next steps for the open releases of a stack, and the time at which to plan again. That
+/// time is `None` if the stack has no open release.
 pub fn plan(state: &View, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
     let all = StoredRelease::all(state, stack);
     let mut open: Vec<_> = all.iter().filter(|one| one.release.state.is_open()).collect();

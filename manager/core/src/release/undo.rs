@@ -17,6 +17,7 @@ use skep_proto::text::listed;
 
 use super::judge::is_stalled;
 use super::{status, undo_choice};
+use crate::trial::Trial;
 use crate::view::View;
 
 /// How long an undo waits for the tasks of a failed release to exit, and for Compose's containers to start again.
@@ -229,7 +230,7 @@ fn restore(state: &View, one: &StoredRelease, spec: ServiceSpec, has_completed: 
     let spec = as_restored(state, spec, &present)?;
     let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
     // The admission keeps parts of the present spec, such as the autoscaler's count. Only it knows what is left to change.
-    let mut trial = state.trial();
+    let mut trial = Trial::of(state);
     let after = trial.execute(step.clone()).ok().and_then(|()| trial.state().service(present.id));
     after.is_none_or(|after| after.spec != present.spec).then_some(step)
 }

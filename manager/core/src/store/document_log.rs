@@ -2,13 +2,31 @@
 //!
 //! The log is not part of snapshots or of the digest. A manager that restores a snapshot begins with an empty log.
 
+use std::sync::Arc;
+
 use imbl::Vector;
-use skep_cluster::state::DocumentChange;
+use skep_proto::model::Document;
 
 /// The limits of the log. The byte limit counts the replaced versions of documents, which only the log may still keep
 /// in memory.
 const MAX_CHANGES: usize = 10_000;
 const MAX_BYTES: usize = 8 << 20;
+
+/// One write or removal of a document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DocumentChange {
+    /// Changes of one Raft entry have the same.
+    pub version: u64,
+    pub before: Option<Arc<Document>>,
+    pub after: Option<Arc<Document>>,
+}
+
+impl DocumentChange {
+    /// The later of the two versions that exists.
+    pub fn document(&self) -> Option<&Arc<Document>> {
+        self.after.as_ref().or(self.before.as_ref())
+    }
+}
 
 #[derive(Clone, Default)]
 pub(super) struct DocumentLog {

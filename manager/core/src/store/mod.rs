@@ -41,6 +41,7 @@ mod tests;
 mod touched;
 
 pub use derived::{NodeLoad, ServiceCount};
+pub use document_log::DocumentChange;
 pub use entry::{
     Change, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, NodeReason, Outcome,
     Refusal,
@@ -50,7 +51,7 @@ pub use routes::gateway_conflict;
 pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
 pub use skep_proto::model::service::host_ports;
 pub use spec::SharedSpec;
-pub use state::{ContainerAttachment, ExplainedSpec, State};
+pub use state::{ContainerAttachment, ExplainedSpec, State, TasksRevision};
 pub use status::{Code, Codes, Explanation};
 pub use table::{Matching, Object, RawId, Table};
 pub use touched::{Changes, Ring, Touched, TouchedAuthor, TouchedObject, TouchedTask};

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
-use skep_cluster::state::{DocumentChange, TasksRevision};
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
@@ -21,7 +20,7 @@ use skep_proto::model::{
 use super::addresses::Cursors;
 use super::claims::Claims;
 use super::derived::{Derived, NodeLoad, ServiceCount, top_bits};
-use super::document_log::DocumentLog;
+use super::document_log::{DocumentChange, DocumentLog};
 use super::entry::Outcome;
 use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
 use super::row::{Attached, TaskExtra, TaskRow};
@@ -92,6 +91,15 @@ pub struct ContainerAttachment<'a> {
     pub attached: &'a Arc<Attached>,
 }
 
+/// See [`State::tasks_revision`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TasksRevision {
+    pub service: Version,
+    pub tasks: u32,
+    /// The sum of the tasks' versions.
+    pub versions: u64,
+}
+
 /// A spec whose tasks find no node, with the reason.
 pub struct ExplainedSpec<'a> {
     pub service_handle: u32,
@@ -158,7 +166,7 @@ impl State {
         &self.configs
     }
 
-    /// See [`skep_cluster::state::ClusterState::document_changes`].
+    /// See [`crate::view::View::document_changes`].
     pub fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>> {
         self.document_log.since(index)
     }
@@ -385,7 +393,7 @@ impl State {
         self.derived.counts.get(&service.handle()).copied().unwrap_or_default()
     }
 
-    /// See [`skep_cluster::state::ClusterState::tasks_revision`].
+    /// See [`crate::view::View::tasks_revision`].
     pub fn tasks_revision(&self, id: ServiceId) -> Option<TasksRevision> {
         let service = self.services.reference(id)?;
         let handle = service.handle();

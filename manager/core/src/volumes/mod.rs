@@ -12,6 +12,7 @@ mod epochs;
 mod group;
 pub mod moves;
 pub mod orders;
+pub mod parts;
 pub mod protection;
 pub mod recorder;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use skep_backend::release::{Field, as_configs};
 use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::ClusterState;
+use skep_core::trial::Trial;
 use skep_proto::labels::{PART_LABEL, REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::Config;
 use skep_proto::model::document::Kind;
@@ -163,7 +164,7 @@ fn shown_as(state: &dyn ClusterState, configs: &Parts, bytes: &[u8]) -> AsConfig
 }
 
 fn is_mounted(state: &dyn ClusterState, config: &Config) -> bool {
-    state.trial().execute(Step::RemoveConfig(config.id)).is_err()
+    Trial::of(state).execute(Step::RemoveConfig(config.id)).is_err()
 }
 
 /// Which of several parts a config is. Parts are ordered by their numbers.

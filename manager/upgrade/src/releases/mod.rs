@@ -22,6 +22,7 @@ use skep_backend::apply::Change;
 use skep_backend::release::StoredRelease;
 use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::ClusterState;
+use skep_core::trial::Trial;
 use skep_proto::model::document::{DOCUMENT_BYTES, Kind, Stored};
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::{Document, Timestamp};
@@ -84,7 +85,7 @@ impl<'a> OldStack<'a> {
         let mut phases = OF_DOCUMENTS.iter().chain(of_configs).map(|phase| phase(self));
         let steps = phases.find(|steps| !steps.is_empty()).unwrap_or_default();
         // No known state leads to a refusal. If one does, it must not keep the whole cluster from taking writes.
-        let mut trial = self.state.trial();
+        let mut trial = Trial::of(self.state);
         steps.into_iter().take_while(|step| trial.execute(step.clone()).is_ok()).collect()
     }
 

@@ -6,7 +6,6 @@ mod guards;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use skep_cluster::admission::Review;
 use skep_proto::labels::{CONTAINER_NAME_LABEL, EXPOSE_LABEL, VOLUME_POLICY_LABEL};
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::node::Allowance;
@@ -36,6 +35,17 @@ const DATABASES: [(u16, &str); 14] = [
     (26257, "CockroachDB"),
     (27017, "MongoDB"),
 ];
+
+/// What the author of an admitted change should know of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Review {
+    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
+    /// What cannot work until another service changes. That may be a client's next request, but a release is complete.
+    pub faults: Vec<String>,
+    /// No node allows what its tasks need: the name of the closest one, and what that lacks.
+    pub lacking: Option<(String, Vec<Allowance>)>,
+}
 
 /// Reviews the change of a service from `before` to `after`. `state` already contains the change. `None` stands for a
 /// service that does not exist.

@@ -18,25 +18,25 @@ use skep_proto::model::stack::wanted::Wanted;
 pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
     let warnings = pod_security::check(plan, wanted, state);
     plan.refusals.extend(reserved_names(plan));
-    order(&mut plan.steps, &*state.trial());
+    order(&mut plan.steps, &Trial::of(state));
     warnings
 }
 
 /// Puts the plan's changes in an order that works, and adds refusals and notes to it. Returns warnings.
 pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
-    let mut trial = state.trial();
+    let mut trial = Trial::of(state);
     let all = std::mem::take(changes);
     let counts: Vec<_> = all.chunk_by(Change::is_like).map(<[Change]>::len).collect();
     let mut all = all.into_iter();
     for alike in counts.into_iter().map(|count| all.by_ref().take(count).collect()) {
         // Later kinds of changes would only show the consequences of a refusal.
-        if let Err(mut refusals) = run(alike, changes, &mut *trial) {
+        if let Err(mut refusals) = run(alike, changes, &mut trial) {
             refusals.retain(|refusal| !plan.refusals.iter().any(|known| known.about == refusal.about));
             plan.refusals.extend(refusals);
             return Vec::new();
         }
     }
-    review::add_to(plan, wanted, state, &*trial.state())
+    review::add_to(plan, wanted, state, trial.state())
 }
 
 fn reserved_names(plan: &Plan) -> Vec<Refusal> {
@@ -49,7 +49,7 @@ fn reserved_names(plan: &Plan) -> Vec<Refusal> {
     plan.steps.iter().filter_map(refusal).collect()
 }
 
-fn order(steps: &mut [Step], trial: &dyn Trial) {
+fn order(steps: &mut [Step], trial: &Trial) {
     // A network that names no subnet could get the one that a later network names.
     for networks in steps.chunk_by_mut(|a, b| matches!((a, b), (Step::MakeNetwork { .. }, Step::MakeNetwork { .. }))) {
         networks.sort_by_key(|step| matches!(step, Step::MakeNetwork { spec, .. } if spec.ipam.is_empty()));
@@ -63,7 +63,7 @@ fn order(steps: &mut [Step], trial: &dyn Trial) {
 
 /// Tries changes of one kind, and moves the successful ones to `done`. A refused change is tried again as long as
 /// others succeed, because it may need a port that another change frees.
-fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut dyn Trial) -> Result<(), Vec<Refusal>> {
+fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut Trial) -> Result<(), Vec<Refusal>> {
     loop {
         let count = left.len();
         let mut deferred = BTreeSet::new();
@@ -90,19 +90,19 @@ fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut dyn Trial) -> 
     }
 }
 
-fn execute(change: &Change, trial: &mut dyn Trial) -> Result<(), ControlError> {
+fn execute(change: &Change, trial: &mut Trial) -> Result<(), ControlError> {
     let step = match change.wanted {
         // The planner of the Kubernetes API does not run on the copy. It would create the network of the pods.
         Object::Namespace(_) => {
-            skep_cluster::pod_network::missing(&*trial.state()).map(skep_cluster::stacks::Step::CreateNetwork)
+            skep_cluster::pod_network::missing(trial.state()).map(skep_cluster::stacks::Step::CreateNetwork)
         }
-        _ => change.step(&*trial.state()).map_err(|why| ControlError::FailedPrecondition(why.to_string()))?,
+        _ => change.step(trial.state()).map_err(|why| ControlError::FailedPrecondition(why.to_string()))?,
     };
     step.map_or(Ok(()), |step| trial.execute(step))
 }
 
 /// `left` names the changes of the same kind as `change` that were not made.
-fn explain(change: &Change, error: &ControlError, left: &BTreeSet<String>, trial: &dyn Trial) -> Refusal {
+fn explain(change: &Change, error: &ControlError, left: &BTreeSet<String>, trial: &Trial) -> Refusal {
     let advice = match (&change.wanted, error) {
         (Object::Network(_) | Object::File(..), ControlError::NameConflict(_)) => {
             ", and does not belong to this stack: choose another name, or declare it as external"

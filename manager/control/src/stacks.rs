@@ -1,7 +1,7 @@
-//! The planners of stacks, and what their leader needs from the daemon.
+//! What the leader needs from the daemon to write the services of stacks.
 
 use async_trait::async_trait;
-pub use skep_cluster::stacks::*;
+use skep_core::stacks::Resolve;
 use skep_proto::model::{ServiceId, ServiceSpec};
 
 /// Adds digests to the images of services. That takes requests to nodes and registries, so no planner can do it.

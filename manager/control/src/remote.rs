@@ -8,6 +8,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use skep_backend::engine::{Attached, LogBatches, TerminalSize};
+use skep_backend::events::Event;
+use skep_backend::image_transfer::{Archive, SharedManifest};
+use skep_backend::{BoxDuplex, EngineError};
+use skep_proto::ControlError;
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
@@ -20,10 +25,7 @@ use skep_proto::model::survey::{StorageOrder, Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId, Timestamp};
 
-use crate::engine::{Attached, LogBatches, TerminalSize};
-use crate::events::Event;
-use crate::image_transfer::{Archive, SharedManifest};
-use crate::{BoxDuplex, ControlError, EngineError, Swarm};
+use crate::Swarm;
 
 /// Connections to the engines of nodes, whichever manager holds their sessions. Each carries one call.
 #[async_trait]
@@ -133,7 +135,7 @@ pub trait RemoteEngines: RemoteImages {
     /// What a node and its containers used in the last hour.
     async fn node_load(&self, node: NodeId, query: &LoadQuery) -> Result<LoadReport, RemoteError>;
 
-    /// As [`crate::Engine::search_logs`].
+    /// As [`skep_backend::Engine::search_logs`].
     async fn search_logs(&self, node: NodeId, query: &HistoryQuery) -> Result<LogBatches, RemoteError>;
 
     /// The failures of a node's present and past tasks.

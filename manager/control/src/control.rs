@@ -11,27 +11,25 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
-use ipnet::IpNet;
-pub use skep_cluster::ControlError;
-pub use skep_cluster::admission::ServiceUpdate;
-pub use skep_cluster::stacks::Resolve;
-use skep_cluster::stacks::Step;
+use skep_backend::counters::TaskCounters;
+use skep_backend::events::{ChangeQuery, Event, EventFeed};
+use skep_backend::swarm::{InitRequest, JoinRequest, ManagerStatus, NodeStatus, ServiceStatus, TaskView};
+use skep_backend::usage::NetworkUsage;
+use skep_backend::{BoxDuplex, Reference};
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::Step;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::image_transfer::OfferedImage;
-use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{
-    Availability, Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, ContainerId, Document, DocumentId, Network,
-    NetworkId, NetworkSpec, Node, NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec,
-    Task, TaskId, TaskState, Timestamp, Version,
+    Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, ContainerId, Document, DocumentId, Network, NetworkId,
+    NetworkSpec, NodeId, NodeSpec, Secret, SecretId, SecretSpec, ServiceId, ServiceSpec, TaskId, TaskState, Version,
 };
 
-use super::BoxDuplex;
-use super::counters::TaskCounters;
-use super::events::EventFeed;
-use super::protection::Protect;
-use super::state::{ClusterState, Followed};
-use super::usage::NetworkUsage;
+use crate::protection::Protect;
+use crate::state::Followed;
 
 /// Membership of this node in a cluster.
 #[async_trait]
@@ -74,7 +72,7 @@ pub trait Swarm: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Asks a manager for [`crate::stack_storage::other_owners`]. `None` if none answers.
+    /// Asks a manager for [`skep_core::stack_storage::other_owners`]. `None` if none answers.
     async fn other_owners(&self, _volumes: Vec<String>) -> Option<std::collections::BTreeMap<String, String>> {
         Some(std::collections::BTreeMap::new())
     }
@@ -126,41 +124,6 @@ pub enum LocalState {
     /// The manager waits for the unlock key.
     Locked,
 }
-
-/// How to create a cluster. Empty addresses are detected where the choice is clear.
-#[derive(Debug, Clone, PartialEq)]
-pub struct InitRequest {
-    /// `ADDRESS[:PORT]` or `INTERFACE[:PORT]`.
-    pub listen_addr: String,
-    /// Like `listen_addr`; the address that other nodes use.
-    pub advertise_addr: String,
-    /// Like `listen_addr`; empty for the advertised address.
-    pub data_path_addr: String,
-    /// UDP port of the data path; 0 for 4789.
-    pub data_path_port: u16,
-    /// Continue with this node's copy of the cluster's state, as the only manager.
-    pub force_new_cluster: bool,
-    pub spec: ClusterSpec,
-    pub availability: Availability,
-    /// Address pools for networks; empty for 10.0.0.0/8.
-    pub address_pools: Vec<IpNet>,
-    /// Prefix length of subnets from the pools; 0 for 24.
-    pub subnet_size: u8,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub struct JoinRequest {
-    pub listen_addr: String,
-    pub advertise_addr: String,
-    pub data_path_addr: String,
-    /// Managers to contact, `HOST[:PORT]`.
-    pub remotes: Vec<String>,
-    pub token: String,
-    pub availability: Availability,
-}
-
-/// Identifies an object by its id, a unique prefix of its id, or its name.
-pub type Reference = str;
 
 /// A manager's state and its documents: all that an apply needs.
 #[async_trait]
@@ -316,7 +279,7 @@ pub trait ControlPlane: Documents {
     /// Events of the cluster's objects.
     fn events(&self) -> EventFeed;
     /// What clients have changed in the last 90 days, as far as this manager has seen it.
-    async fn changes(&self, _query: crate::events::ChangeQuery) -> std::io::Result<Vec<crate::events::Event>> {
+    async fn changes(&self, _query: ChangeQuery) -> std::io::Result<Vec<Event>> {
         Ok(Vec::new())
     }
     /// Tasks that failed and started since this manager did.
@@ -342,71 +305,6 @@ pub struct Rotations {
     pub worker_token: bool,
     pub manager_token: bool,
     pub unlock_key: bool,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub struct NodeStatus {
-    pub node: Arc<Node>,
-    pub manager: Option<ManagerStatus>,
-    pub tls: NodeTls,
-}
-
-/// The certificates behind a node's identity (Engine API, `TLSInfo`).
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct NodeTls {
-    /// Trusted roots, PEM.
-    pub trust_root: String,
-    /// The root that signed the node's certificate, PEM.
-    pub issuer: String,
-}
-
-/// A manager's part in Raft (Engine API, `ManagerStatus`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ManagerStatus {
-    pub leader: bool,
-    pub reachable: bool,
-    /// It lacks changes that the leader made over ten seconds ago.
-    pub lags: bool,
-    pub address: SocketAddr,
-}
-
-/// A service with counts of its tasks (Engine API, `ServiceStatus`).
-#[derive(Debug, Clone, PartialEq)]
-pub struct ServiceStatus {
-    pub service: Arc<Service>,
-    /// Tasks in state running.
-    pub running: u64,
-    /// Tasks that the spec asks for.
-    pub desired: u64,
-    /// Completed tasks of a job's current iteration.
-    pub completed: u64,
-    /// Start of a job's current iteration; `None` for services that are not jobs, and for jobs that have not run yet.
-    pub executed_at: Option<Timestamp>,
-}
-
-/// A task with what its node reported outside the store.
-#[derive(Debug, Clone, PartialEq)]
-pub struct TaskView {
-    pub task: Arc<Task>,
-    /// Stays set after the task has ended.
-    pub container: Option<ContainerId>,
-    /// Empty when the node has no session.
-    pub vitals: TaskVitals,
-    /// The networks of its attachments.
-    pub networks: Vec<Arc<Network>>,
-    /// For a task of a job, the iteration it belongs to: the version of the spec it was created from.
-    pub job_iteration: Option<u64>,
-}
-
-impl TaskView {
-    /// The desired state as clients see it: a job's task is to complete (Engine API, `DesiredState`).
-    pub fn desired(&self) -> TaskState {
-        match self.task.desired {
-            TaskState::Running if self.task.status.state == TaskState::Orphaned => TaskState::Shutdown,
-            TaskState::Running if self.job_iteration.is_some() => TaskState::Complete,
-            other => other,
-        }
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

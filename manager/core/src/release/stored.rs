@@ -1,10 +1,4 @@
-//! The releases of stacks as they are stored. An API begins them, and the core gives their verdicts.
-
-pub mod as_configs;
-mod member;
-mod packed;
-mod replaced;
-mod status;
+//! The releases of stacks as they are stored.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +8,7 @@ use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::stack::release::{Cause, Failure, Release, State, Undo, Written};
 use skep_proto::model::{Document, DocumentId, Timestamp};
 
-pub use self::member::{Member, STARTED};
-pub use self::packed::{Field, PART_BYTES};
-pub use self::replaced::{Earlier, ReadReplaced, Replaced, with_network_names};
-pub use self::status::{ReleaseStatus, ServiceStatus};
+use super::{Replaced, packed};
 use crate::stacks::{Draft, Step};
 use crate::state::ClusterState;
 
@@ -31,7 +22,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct StoredRelease {
     pub document: Arc<Document>,
     pub release: Release,
-    parts: Vec<Arc<Document>>,
+    pub(super) parts: Vec<Arc<Document>>,
 }
 
 impl StoredRelease {

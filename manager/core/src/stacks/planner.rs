@@ -153,7 +153,7 @@ impl Draft {
         Self::new(Some(stored), stored.path.clone(), value.content())
     }
 
-    /// The document to write, with a random id if it is new.
+    /// The document to write, with a random id if it is new. This is for APIs: the core itself calls [`Self::with_id`].
     pub fn into_document(self) -> Document {
         self.with_id(&mut rand::rng())
     }

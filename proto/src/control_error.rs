@@ -1,7 +1,7 @@
 //! Why a call to the cluster fails.
 
-use skep_proto::model::NodeId;
-use skep_proto::model::document::Unreadable;
+use crate::model::NodeId;
+use crate::model::document::Unreadable;
 
 /// Why the cluster refuses or fails. Clients show these texts, and match some: those keep Docker's words.
 #[derive(Debug, thiserror::Error)]

@@ -1,9 +1,4 @@
-//! What an API proposes as an apply of a stack, and what the managers' core decides about it.
-
-mod change;
-mod files;
-mod history;
-mod storage;
+//! What an API proposes as an apply of a stack, and what is decided about it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +14,7 @@ use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{NetworkSpec, ServiceSpec};
 use skep_proto::text::listed;
 
-pub use self::change::{Change, Object, Outdated, Restore, digest, successors};
-pub use self::files::{File, FileContent, files};
-pub use self::history::History;
-pub use self::storage::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
+use super::{Change, FileContent, Takeover};
 use crate::release::{Beginnings, ReadReplaced, Replaced};
 use crate::state::ClusterState;
 
@@ -46,7 +38,8 @@ pub struct Proposal<'a> {
     pub read_replaced: ReadReplaced,
 }
 
-/// What the API demands of every spec that it writes. A merge with manual changes can produce one that no client has sent.
+/// What the Docker API demands of every spec that it writes. A merge with manual changes can produce one that no client
+/// has sent. The caller supplies these rules, because they are in `api/docker-json`, which the core does not link.
 pub trait SpecRules {
     /// Returns the spec with its registry credentials.
     fn service(&self, spec: &ServiceSpec) -> Result<ServiceSpec, Refusal>;

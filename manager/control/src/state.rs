@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
-pub use skep_cluster::state::*;
+use skep_core::view::View;
 use skep_proto::model::{ConfigId, DocumentId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 
 /// A version of the state, and the changes that follow it.

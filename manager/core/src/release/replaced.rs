@@ -6,7 +6,8 @@ use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 use super::StoredRelease;
 use crate::state::ClusterState;
 
-/// Unpacks what a release has replaced. An API supplies it, since it knows the stored form.
+/// Unpacks what a release has replaced. The caller supplies it, because the stored form holds networks in Docker's
+/// JSON, which the core does not know.
 pub type ReadReplaced = fn(&StoredRelease) -> Vec<Replaced>;
 
 /// An object as it was before a release changed or removed it.

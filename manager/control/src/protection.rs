@@ -1,19 +1,17 @@
-//! Backups, standbys and restores: what managers do for clients, and what they need from their daemon for it.
-
-use std::path::PathBuf;
+//! Backups, standbys and restores: what managers do for clients.
 
 use async_trait::async_trait;
-pub use skep_cluster::protection::{LocatedVolumes, PartRestore, PointRun};
+use skep_backend::repositories::Repositories;
+use skep_core::volumes::parts::{LocatedVolumes, PartRestore, PointRun};
+use skep_proto::ControlError;
 use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
 };
 use skep_proto::model::protection::Protection;
 use skep_proto::model::recovery::RecoveryRequest;
-use skep_proto::model::repository::{Backup, Catalog, Confidential, Removal, Retention};
+use skep_proto::model::repository::Confidential;
 use skep_proto::model::schedule::ScheduleError;
 use skep_proto::model::{Labels, SecretSpec, Timestamp};
-
-use crate::ControlError;
 
 /// A part of [`crate::ControlPlane`]. Without the name of a target, a call means the usual or the only one.
 #[async_trait]
@@ -63,37 +61,4 @@ pub trait PointWork: Send + Sync {
     async fn forget_backup(&self, id: &str) -> Result<(), ControlError>;
     /// Ends the saving and the fetching of a stack's parts.
     async fn cancel_parts(&self, stack: &str) -> Result<(), ControlError>;
-}
-
-/// What a manager saves itself.
-pub enum Content {
-    /// It never touches the disk.
-    Secret(Vec<u8>),
-    Folder(PathBuf),
-}
-
-/// A manager's own access to repositories. The errors are texts for the user.
-#[async_trait]
-pub trait Repositories: Send + Sync + 'static {
-    /// Writes, reads and deletes an object, and checks the key; a missing repository is created with it.
-    async fn probe(&self, repository: &RepositoryAccess) -> Result<(), String>;
-    /// `latest` is as in [`Removal`].
-    async fn list(&self, repository: &RepositoryAccess, latest: &str) -> Result<Catalog, String>;
-    /// Makes a backup, removes those of its [lineage](Backup::lineage) that are not to be kept, and reads it back. The
-    /// inner result is that of the removal.
-    /// `backup` has its sequence, time, lineage and labels.
-    async fn store(
-        &self,
-        repository: &RepositoryAccess,
-        content: Content,
-        backup: Backup,
-        keep: Retention,
-    ) -> Result<(Backup, Result<(), String>), String>;
-    /// Returns a [`Content::Secret`].
-    async fn read(&self, repository: &RepositoryAccess, id: &str) -> Result<Vec<u8>, String>;
-    /// Creates `into` from a [`Content::Folder`].
-    async fn fetch(&self, repository: &RepositoryAccess, id: &str, into: PathBuf) -> Result<(), String>;
-    async fn remove(&self, repository: &RepositoryAccess, removal: Removal) -> Result<(), String>;
-    /// Reads all backups.
-    async fn verify(&self, repository: &RepositoryAccess) -> Result<(), String>;
 }
