@@ -33,7 +33,6 @@ use config::{Config, Flags};
 use duties::DutyParts;
 use node::NodeServices;
 use rustix::fs::FlockOperation;
-use skep_backend::Swarm;
 use skep_dashboard::{Dashboard, Services};
 use skep_docker::{self as docker, Host, HttpEngines};
 use skep_io::task::{boxed, erase};
@@ -52,6 +51,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
+use skep_control::Swarm;
 use skep_kubernetes as kubernetes;
 
 /// How long open API requests may take when the daemon stops.

@@ -18,7 +18,7 @@ use super::node::now;
 use super::swarm::addresses;
 use super::swarm::saved::SavedMembership;
 
-pub struct Target {
+pub struct RestoreTarget {
     pub root: PathBuf,
     /// Address at which other nodes will reach the manager.
     pub advertise: SocketAddr,
@@ -84,8 +84,8 @@ impl StateRepository {
 ///
 /// # Errors
 /// When the backup is damaged, or the root belongs to a node already.
-pub async fn run(state: &[u8], target: Target) -> anyhow::Result<String> {
-    let Target { root, advertise } = target;
+pub async fn run(state: &[u8], target: RestoreTarget) -> anyhow::Result<String> {
+    let RestoreTarget { root, advertise } = target;
     let backup = Backup::read(state).context("the backup's state cannot be read")?;
     for used in ["raft", "ca/node.pem", "state/swarm.json"] {
         anyhow::ensure!(!root.join(used).exists(), "{} belongs to a node already: choose another root", root.display());

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skep_backend::control::Resolve;
-use skep_backend::stacks::PinImages;
+use skep_control::stacks::PinImages;
+use skep_core::stacks::Resolve;
 use skep_manager::{Duties, StackParts};
 use skep_operations::Backend;
 use skep_proto::model::{ServiceId, ServiceSpec};

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
-use skep_backend::protection::Repositories;
-use skep_backend::remote::{EngineStreams, RemoteImages};
+use skep_backend::repositories::Repositories;
+use skep_control::ClusterCounts;
+use skep_control::remote::{EngineStreams, RemoteImages};
 use skep_identity::Connector;
 use skep_io::task::erase;
 use skep_io::thread::Workers;

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::ControlError;
-use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
 use skep_core::admission::refusal::to_control_error;
 use skep_core::admission::steps::admit;
+use skep_core::stacks::Step;
 use skep_core::view::View;
 use skep_io::thread::Workers;
+use skep_proto::ControlError;
 use skep_proto::model::version::{CLUSTER_VERSION, OLDEST_VERSION, is_outdated};
 use skep_proto::model::{Node, Timestamp};
 use tokio::sync::SetOnce;
@@ -32,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REFUSED_ROUNDS: u32 = 20;
 
 /// Returns the next transactions of the migration; none once the state has only today's forms.
-pub type NextSteps = fn(&Arc<dyn ClusterState>, Timestamp) -> Vec<Step>;
+pub type NextSteps = fn(&Arc<View>, Timestamp) -> Vec<Step>;
 
 /// Whether the record of this member of the Raft group names a release that is too old.
 pub fn is_outdated_member(state: &State, member: RaftId) -> bool {
@@ -179,7 +178,7 @@ impl Migration {
         }
         let now = state.now();
         let next_steps = self.next_steps;
-        let view: Arc<dyn ClusterState> = Arc::new(View(state));
+        let view = Arc::new(View::new(state));
         match self.workers.run(move || next_steps(&view, now)).await {
             Ok(steps) if steps.is_empty() => Work::None,
             Ok(steps) => Work::Steps(steps),

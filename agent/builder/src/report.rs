@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skep_backend::build::{
-    BuildClient, BuildError, BuildEvent, BuildEvents, InstructionProgress, Place, Progress, Step, StepId, Warning,
+    BuildClient, BuildError, BuildEvent, BuildEvents, BuildStep, InstructionProgress, Place, Progress, StepId, Warning,
 };
 use skep_engine::images::Clock;
 use skep_proto::model::Timestamp;
@@ -37,7 +37,7 @@ impl Reporter {
     pub fn step(&self, name: impl Into<String>, inputs: Vec<StepId>) -> Running<'_> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let begun = (self.clock)();
-        let step = Step { id, name: name.into(), inputs, started: Some(begun), ..Step::default() };
+        let step = BuildStep { id, name: name.into(), inputs, started: Some(begun), ..BuildStep::default() };
         self.send(BuildEvent::Step(step.clone()));
         Running { reporter: self, step: Mutex::new(Some(step)), id, begun, written: AtomicUsize::new(0) }
     }
@@ -72,7 +72,7 @@ impl Reporter {
 /// A step in progress. Dropped without an end, it was cancelled.
 pub struct Running<'a> {
     reporter: &'a Reporter,
-    step: Mutex<Option<Step>>,
+    step: Mutex<Option<BuildStep>>,
     pub id: StepId,
     begun: Timestamp,
     written: AtomicUsize,
@@ -120,7 +120,7 @@ impl Running<'_> {
         let step = self.step.lock().take();
         if let Some(step) = step {
             let completed = Some((self.reporter.clock)());
-            self.reporter.send(BuildEvent::Step(Step { completed, cached, error, ..step }));
+            self.reporter.send(BuildEvent::Step(BuildStep { completed, cached, error, ..step }));
         }
     }
 }

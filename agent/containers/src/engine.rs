@@ -11,15 +11,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use ipnet::IpNet;
-use skep_backend::BoxDuplex;
 use skep_backend::build::Builder;
-use skep_backend::control::Reference;
 use skep_backend::engine::{
     AttachStreams, Attached, Created, Distribution, Engine, EngineError, EngineInfo, FileAnswer, ImageDocument,
     LogBatches, NewVolume, TerminalSize, WaitCondition, WaitHandle,
 };
 use skep_backend::events::EventFeed;
 use skep_backend::image_transfer::{Archive, RemoteArchive, SharedManifest};
+use skep_backend::{BoxDuplex, Reference};
 use skep_engine::images::{Import, Origin, PeerImage, SharedImage};
 use skep_proto::model::ContainerId;
 use skep_proto::model::Network;
@@ -30,7 +29,7 @@ use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint,
     PullProgress, Volume,
 };
-use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
+use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
@@ -276,7 +275,7 @@ impl Engine for NodeEngine {
         self.write_files(reference, path, archive, options).await
     }
 
-    async fn changes(&self, reference: &Reference) -> Result<Vec<Change>, EngineError> {
+    async fn changes(&self, reference: &Reference) -> Result<Vec<FileChange>, EngineError> {
         self.runner.containers.changes(self.find(reference)?).await.map_err(errors::container)
     }
 

@@ -11,8 +11,8 @@ use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use skep_backend::BoxDuplex;
 use skep_backend::build::{
-    BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildEvents, BuildRequest, Builder, Built, ClientFiles,
-    Context, NoCache, PruneCache, Question, Selection, Step, StepOptions,
+    BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildEvents, BuildRequest, BuildStep, Builder, Built,
+    ClientFiles, Context, NoCache, PruneCache, Question, Selection, StepOptions,
 };
 use skep_backend::engine::Engine;
 use skep_containers::networks::attachments::NoCluster;
@@ -78,7 +78,7 @@ pub struct Node {
 }
 
 /// The result with the steps and the output.
-type Outcome = (Result<Built, BuildError>, Vec<Step>, String);
+type Outcome = (Result<Built, BuildError>, Vec<BuildStep>, String);
 
 impl Node {
     pub async fn new() -> Self {

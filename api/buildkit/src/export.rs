@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::StreamExt;
 use skep_backend::build::{
-    BuildClient, BuildError, BuildErrorKind, BuildEvent, Built, Progress as Part, Step, StepId, Warning,
+    BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildStep, Built, Progress as Part, StepId, Warning,
 };
 use skep_io::task::boxed;
 use skep_proto::model::Timestamp;
@@ -78,11 +78,11 @@ impl Export<'_> {
         name: &str,
         work: impl Future<Output = Result<Answer, BuildError>>,
     ) -> Result<Answer, BuildError> {
-        let step = Step { id: self.id(), name: name.into(), started: Some(now()), ..Step::default() };
+        let step = BuildStep { id: self.id(), name: name.into(), started: Some(now()), ..BuildStep::default() };
         self.progress.add(BuildEvent::Step(step.clone()));
         let result = work.await;
         let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        self.progress.add(BuildEvent::Step(Step { completed: Some(now()), error, ..step }));
+        self.progress.add(BuildEvent::Step(BuildStep { completed: Some(now()), error, ..step }));
         result
     }
 

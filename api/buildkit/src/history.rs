@@ -90,7 +90,7 @@ fn failure(code: Code, message: &str) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use skep_backend::build::{BuildEvent, Step};
+    use skep_backend::build::{BuildEvent, BuildStep};
     use skep_proto::model::Timestamp;
 
     use super::*;
@@ -102,10 +102,10 @@ mod tests {
         for number in 0..=MAX_RECORDS {
             let request = SolveRequest { r#ref: format!("b{number}"), ..SolveRequest::default() };
             let build = builds.get(&request.r#ref);
-            let step = Step { completed: Some(Timestamp(1)), cached: true, ..Step::default() };
-            build.progress.add(BuildEvent::Step(Step { completed: None, ..step.clone() }));
+            let step = BuildStep { completed: Some(Timestamp(1)), cached: true, ..BuildStep::default() };
+            build.progress.add(BuildEvent::Step(BuildStep { completed: None, ..step.clone() }));
             build.progress.add(BuildEvent::Step(step));
-            build.progress.add(BuildEvent::Step(Step { id: 1, ..Step::default() }));
+            build.progress.add(BuildEvent::Step(BuildStep { id: 1, ..BuildStep::default() }));
             let failed = Err(tonic::Status::unknown("no"));
             builds.history.add(&build, &request, (number % 2 == 0).then_some(&failed));
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_backend::build::{BuildEvent, BuildEvents, Progress, Step, StepId, Warning};
+use skep_backend::build::{BuildEvent, BuildEvents, BuildStep, Progress, StepId, Warning};
 
 use crate::builds::Build;
 
@@ -25,7 +25,7 @@ fn of_platform(event: BuildEvent, first: StepId, platform: &str) -> BuildEvent {
                 None => step.name,
             };
             let inputs = step.inputs.iter().map(|input| input + first).collect();
-            BuildEvent::Step(Step { id: step.id + first, name, inputs, ..step })
+            BuildEvent::Step(BuildStep { id: step.id + first, name, inputs, ..step })
         }
         BuildEvent::Progress(part) => BuildEvent::Progress(Progress { step: part.step + first, ..part }),
         BuildEvent::Log { step, at, is_error, data } => BuildEvent::Log { step: step + first, at, is_error, data },
@@ -39,7 +39,9 @@ mod tests {
 
     #[test]
     fn steps_of_platforms_have_numbers_and_names_of_their_own() {
-        let step = |id, name: &str, inputs| BuildEvent::Step(Step { id, name: name.into(), inputs, ..Step::default() });
+        let step = |id, name: &str, inputs| {
+            BuildEvent::Step(BuildStep { id, name: name.into(), inputs, ..BuildStep::default() })
+        };
         let shown = |name: &str| of_platform(step(2, name, vec![1]), STEPS, "linux/arm64");
         assert_eq!(shown("[build 1/2] RUN a"), step(STEPS + 2, "[linux/arm64 build 1/2] RUN a", vec![STEPS + 1]));
         assert_eq!(shown("[internal] load"), step(STEPS + 2, "[internal] load", vec![STEPS + 1]));

@@ -166,15 +166,15 @@ fn time(at: Timestamp) -> prost_types::Timestamp {
 
 #[cfg(test)]
 mod tests {
-    use skep_backend::build::Step;
+    use skep_backend::build::BuildStep;
 
     use super::*;
 
     #[tokio::test]
     async fn who_asks_late_gets_everything_and_then_the_end() {
         let progress = Progress::new("a");
-        progress.add(BuildEvent::Step(Step { id: 1, name: "[1/2] FROM a".into(), ..Step::default() }));
-        progress.add(BuildEvent::Step(Step { id: 2, inputs: vec![1], ..Step::default() }));
+        progress.add(BuildEvent::Step(BuildStep { id: 1, name: "[1/2] FROM a".into(), ..BuildStep::default() }));
+        progress.add(BuildEvent::Step(BuildStep { id: 2, inputs: vec![1], ..BuildStep::default() }));
         progress.end();
         let all = progress.after(0).await.unwrap();
         assert_eq!(all[1].vertexes[0].inputs, [all[0].vertexes[0].digest.clone()]);

@@ -10,8 +10,8 @@ use http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use skep_backend::ControlError;
 use skep_operations::access::{self, Credential};
+use skep_proto::ControlError;
 use skep_proto::origin::is_same_host;
 
 use crate::routes::{failed, html};
@@ -133,8 +133,8 @@ async fn find_session(app: &App, headers: &HeaderMap, proof: Option<&str>) -> Op
     let now = (backend.clock)();
     if let Some(token) = text(headers, &AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer ")) {
         let state = control.state();
-        let token = access::find_token(&*state, token, now)?;
-        let credential = Credential::new(backend, &*state, &[&token.path()], token.expires);
+        let token = access::find_token(&state, token, now)?;
+        let credential = Credential::new(backend, &state, &[&token.path()], token.expires);
         let expires = token.expires.unwrap_or(skep_proto::model::Timestamp(u64::MAX));
         return Some((Session { name: token.name, role: token.role, expires }, credential));
     }
@@ -142,9 +142,9 @@ async fn find_session(app: &App, headers: &HeaderMap, proof: Option<&str>) -> Op
     // Another manager may have just made the key.
     session::key(&*control).await.ok()?;
     let state = control.state();
-    let key = session::read_key(&*state).filter(|key| session::is_proof(proof, cookie, key))?;
+    let key = session::read_key(&state).filter(|key| session::is_proof(proof, cookie, key))?;
     let session = Session::verify(cookie, &key, now)?;
-    let credential = Credential::new(backend, &*state, &[&session::key_path()], Some(session.expires));
+    let credential = Credential::new(backend, &state, &[&session::key_path()], Some(session.expires));
     Some((session, credential))
 }
 

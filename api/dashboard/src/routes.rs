@@ -18,12 +18,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::StatusCode;
 use maud::Html;
-use skep_backend::ControlError;
 
 use crate::App;
 use crate::view::messages;
 
 pub use api::api;
+use skep_proto::ControlError;
 
 pub(crate) fn pages() -> Router<App> {
     Router::new()

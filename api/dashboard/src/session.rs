@@ -10,10 +10,11 @@ use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use sha2::Sha256;
-use skep_backend::stacks::Draft;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_core::view::View;
 pub use skep_docker_json::types::extensions::Grant;
+use skep_proto::ControlError;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::SessionKey;
 use skep_proto::model::repository::Confidential;
@@ -40,7 +41,7 @@ pub struct Session {
 /// # Errors
 /// Those of [`ControlPlane::put_document`].
 pub async fn key(control: &dyn ControlPlane) -> Result<Vec<u8>, ControlError> {
-    if let Some(key) = read_key(&*control.state()) {
+    if let Some(key) = read_key(&control.state()) {
         return Ok(key);
     }
     let key: [u8; 32] = rand::rng().random();
@@ -52,7 +53,7 @@ pub async fn key(control: &dyn ControlPlane) -> Result<Vec<u8>, ControlError> {
     }
     let state = control.current_state().await?;
     state.document(&key_path()).map_or(Ok(()), |document| document.check())?;
-    read_key(&*state).ok_or_else(|| ControlError::FailedPrecondition("the key of sessions was just removed".into()))
+    read_key(&state).ok_or_else(|| ControlError::FailedPrecondition("the key of sessions was just removed".into()))
 }
 
 pub fn key_path() -> String {
@@ -60,7 +61,7 @@ pub fn key_path() -> String {
 }
 
 /// `None` also for a key that cannot be read, so that no session is valid.
-pub fn read_key(state: &dyn ClusterState) -> Option<Vec<u8>> {
+pub fn read_key(state: &View) -> Option<Vec<u8>> {
     let document = state.document(&key_path())?;
     let key: SessionKey = document.read().ok()?;
     Some(key.key.0.into_bytes()).filter(|key| !key.is_empty())

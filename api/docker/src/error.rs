@@ -8,11 +8,13 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::{CONNECTION, CONTENT_TYPE};
 use serde::Serialize;
+use skep_backend::EngineError;
 use skep_backend::build::{BuildError, BuildErrorKind};
-use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_control::RemoteError;
 use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
 use skep_operations::BackendError;
+use skep_proto::ControlError;
 use skep_proto::reference::with_default_tag;
 use skep_stack::StackError;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use axum::{Extension, Router};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use skep_backend::RemoteError;
-use skep_backend::state::ClusterState;
+use skep_control::RemoteError;
+use skep_core::view::View;
 use skep_docker_json::types::container::{ContainerSummary, Port};
 use skep_operations::applied;
 use skep_proto::labels::{STACK_LABEL, TASK_ID_LABEL};
@@ -63,7 +63,7 @@ impl Scope {
     /// should answer and does not is an error, or `docker compose stop` would pass over its containers.
     pub async fn complete(&self, app: &App, query: &str, list: &mut Vec<ContainerSummary>) -> Result<(), ApiError> {
         let Ok(state) = app.control().map(|control| control.state()) else { return Ok(()) };
-        let services = applied::services(&*state, self.project.as_deref());
+        let services = applied::services(&state, self.project.as_deref());
         let mut current = BTreeMap::new();
         let mut nodes = BTreeSet::new();
         let mut projects = BTreeSet::new();
@@ -73,7 +73,7 @@ impl Scope {
                 continue;
             }
             if self.project.is_some()
-                && let Some(node) = applied::lost_node(&*state, service)
+                && let Some(node) = applied::lost_node(&state, service)
             {
                 return Err(ApiError::conflict(format!(
                     "{} may still run on the node {node}, which is down: see `skep stack ps {}`, and give other containers \
@@ -81,7 +81,7 @@ impl Scope {
                     own.key, own.project
                 )));
             }
-            for task in applied::tasks(&*state, service) {
+            for task in applied::tasks(&state, service) {
                 nodes.extend(task.node);
                 current.insert(ContainerId::of_task(task.id, 0).to_string(), (own.container_name(task.slot), service));
             }
@@ -100,7 +100,7 @@ impl Scope {
             let Some((name, service)) = current.get(&one.id) else { continue };
             show_as(one, name, service);
         }
-        list.extend(self.with_swarm_life_cycle(app, &*state, query).await?);
+        list.extend(self.with_swarm_life_cycle(app, &state, query).await?);
         list.sort_by_key(|one| std::cmp::Reverse(one.created));
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Scope {
     async fn with_swarm_life_cycle(
         &self,
         app: &App,
-        state: &dyn ClusterState,
+        state: &View,
         query: &str,
     ) -> Result<Vec<ContainerSummary>, ApiError> {
         let Some(project) = &self.project else { return Ok(Vec::new()) };
@@ -166,7 +166,7 @@ fn show_as(container: &mut ContainerSummary, name: &str, service: &Service) {
     }
 }
 
-fn is_applied(state: &dyn ClusterState, project: &str) -> bool {
+fn is_applied(state: &View, project: &str) -> bool {
     !applied::services(state, Some(project)).is_empty() || !skep_stack::with_swarm_life_cycle(state, project).is_empty()
 }
 
@@ -202,7 +202,7 @@ pub(crate) async fn check_creation(app: &App, labels: &Labels) -> Result<(), Api
     }
     let Some(project) = labels.get(PROJECT_LABEL) else { return Ok(()) };
     let is_applied = match app.control() {
-        Ok(control) => is_applied(&*control.state(), project),
+        Ok(control) => is_applied(&control.state(), project),
         Err(_) => app
             .engine()
             .containers(false)
@@ -232,7 +232,7 @@ pub(crate) fn label_network(app: &App, name: &str, labels: &mut Labels, headers:
     if is_compose(headers)
         && let Some(stack) = labels.get(STACK_LABEL).cloned()
         && let Some(key) = name.strip_prefix(&format!("{stack}_"))
-        && app.control().is_ok_and(|control| is_applied(&*control.state(), &stack))
+        && app.control().is_ok_and(|control| is_applied(&control.state(), &stack))
     {
         labels.extend([(PROJECT_LABEL.to_owned(), stack), (NETWORK_LABEL.to_owned(), key.to_owned())]);
     }

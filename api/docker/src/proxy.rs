@@ -13,11 +13,10 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode};
-use skep_backend::ControlError;
 use skep_docker_json::stdcopy::MARKED;
 use skep_operations::locate::Location;
 use skep_proto::model::NodeId;
-use skep_proto::percent;
+use skep_proto::{ControlError, percent};
 
 use crate::api_version::PEER_VERSION;
 use crate::error::{self, ApiError};
@@ -37,7 +36,7 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
     let verb = if is_container_action { parts.next() } else { None };
     let is_attach = verb == Some("attach");
     if let (Some("build"), Ok(control)) = (kind, app.control()) {
-        crate::routes::build_logins::add(&mut request, &skep_operations::logins::stored(&*control.state()));
+        crate::routes::build_logins::add(&mut request, &skep_operations::logins::stored(&control.state()));
     }
     if let (Some(verb @ ("start" | "restart")), Some(id)) = (verb, &id) {
         match app.backend.replace_task_of(id, verb == "restart").await {

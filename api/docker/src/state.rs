@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use http::request::Parts;
-use skep_backend::{ControlPlane, Engine};
+use skep_backend::Engine;
+use skep_control::ControlPlane;
 use skep_operations::Backend;
 use skep_proto::model::{Clock, ContainerId, NodeId};
 use tokio_util::task::TaskTracker;

@@ -14,12 +14,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use http::StatusCode;
 use serde_json::json;
-use skep_backend::ControlPlane;
-use skep_backend::control::ControlError;
-use skep_backend::stacks::Draft;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::access::create_token;
+use skep_proto::ControlError;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::ApiSetting;
 use skep_proto::model::kube::access::{Access, AccessRequest};
@@ -53,12 +53,12 @@ pub fn setting_path() -> String {
 }
 
 /// A setting that cannot be read leaves the API off.
-pub fn is_on(state: &dyn ClusterState) -> bool {
+pub fn is_on(state: &View) -> bool {
     state.document(&setting_path()).is_some_and(|document| document.read::<ApiSetting>().is_ok())
 }
 
 /// The names and the address by which pods reach the API.
-pub fn names_for_pods(state: Arc<dyn ClusterState>) -> BTreeSet<String> {
+pub fn names_for_pods(state: Arc<View>) -> BTreeSet<String> {
     let address = World(state).pod_subnet().and_then(api_address).map(|address| address.to_string());
     API_NAMES.into_iter().chain(["kubernetes"]).map(str::to_owned).chain(address).collect()
 }

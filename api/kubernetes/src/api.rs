@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use serde_json::{Value, json};
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::view::View;
 use skep_io::task::boxed;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, Token, confirmed_state, find_token, is_token};
@@ -379,7 +379,7 @@ impl Api {
         computed(move || text_response(StatusCode::OK, list.show(&world, &parts, now))).await
     }
 
-    async fn state(&self, control: &dyn ControlPlane, wanted: Wanted) -> Result<Arc<dyn ClusterState>, Refusal> {
+    async fn state(&self, control: &dyn ControlPlane, wanted: Wanted) -> Result<Arc<View>, Refusal> {
         let (version, is_exact) = match wanted {
             Wanted::Any => return Ok(control.state()),
             Wanted::Latest => (0, false),
@@ -394,7 +394,7 @@ impl Api {
     }
 
     /// Resolves a continue token. All pages of a list come from the same version of the state.
-    fn continued(&self, place: &str) -> Result<(Arc<dyn ClusterState>, Option<Key>), Refusal> {
+    fn continued(&self, place: &str) -> Result<(Arc<View>, Option<Key>), Refusal> {
         let invalid = || Refusal::bad("invalid continue token");
         let [index, namespace, name] = place.splitn(3, '/').collect::<Vec<_>>()[..] else { return Err(invalid()) };
         let state = self.history.at(index.parse().map_err(|_| invalid())?);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
-use skep_backend::ControlPlane;
+use skep_control::ControlPlane;
 use skep_observe::observer::newest_loads;
 use skep_operations::Backend;
 use skep_proto::model::load::{INTERVAL, LoadPoint, LoadReport};

@@ -4,7 +4,8 @@
 use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
-use skep_backend::{ControlError, RemoteError};
+use skep_control::RemoteError;
+use skep_proto::ControlError;
 use skep_proto::model::document::Unreadable;
 
 use crate::kinds::Kind;

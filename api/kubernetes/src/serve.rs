@@ -13,8 +13,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
-use skep_backend::ControlPlane;
-use skep_backend::state::Followed;
+use skep_control::ControlPlane;
+use skep_control::state::Followed;
 use skep_proto::model::kube::namespace::API_PORT;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -184,12 +184,12 @@ impl Open {
 /// Waits until the record that turns the API on exists, or is gone; false when the manager stops.
 async fn until_record(control: &dyn ControlPlane, exists: bool) -> bool {
     let Followed { state, mut changes } = control.follow();
-    let mut is_there = access::is_on(&*state);
+    let mut is_there = access::is_on(&state);
     // A held version of the state costs memory.
     drop(state);
     while is_there != exists {
         let Some(change) = changes.next().await else { return false };
-        is_there = access::is_on(&*change.state);
+        is_there = access::is_on(&change.state);
     }
     true
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use skep_backend::stacks::Draft;
+use skep_core::stacks::Draft;
 use skep_core::store::Change;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::node::ManagerMembership;

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::kube::token::{Claims, ISSUER, account_keys, user};
 use skep_proto::model::{TaskId, Timestamp};
 
@@ -52,7 +52,7 @@ impl Binding {
     /// `None` once the token has ended.
     pub fn account(&self, world: &World) -> Option<Account> {
         match self {
-            Self::Task(task) => Account::of_task(&*world.0, *task),
+            Self::Task(task) => Account::of_task(&world.0, *task),
             Self::Account(account, uid) => (uid_of(world, account).as_ref() == Some(uid)).then(|| account.clone()),
             Self::Secret { account, uid, name, token } => {
                 let secret = meta::content(&*world.document(known("Secret"), &account.namespace, name)?);

@@ -10,15 +10,16 @@ use std::time::Duration;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use skep_backend::stacks::Draft;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::TokenRecord;
 use skep_proto::model::role::Role;
 use skep_proto::model::{Document, Timestamp, Version};
 
 pub use credential::Credential;
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_core::view::View;
+use skep_proto::ControlError;
 
 /// Begins every token, so that scanners for secrets can find it.
 const PREFIX: &str = "skt_";
@@ -52,7 +53,7 @@ impl Token {
 /// Creates a token, and returns its text, which cannot be read again. Those that have expired are removed.
 ///
 /// # Errors
-/// For a name that is taken or invalid, and those of [`skep_backend::Documents::put_document`].
+/// For a name that is taken or invalid, and those of [`skep_control::Documents::put_document`].
 pub async fn create_token(
     control: &dyn ControlPlane,
     name: &str,
@@ -68,7 +69,7 @@ pub async fn create_token(
     let state = control.current_state().await?;
     // A token expires by the time of day.
     let is_past = |at: Timestamp| at.after(state.ahead()) <= state.now();
-    for expired in tokens(&*state).iter().filter(|token| token.expires.is_some_and(is_past)) {
+    for expired in tokens(&state).iter().filter(|token| token.expires.is_some_and(is_past)) {
         match remove_token(control, &expired.name).await {
             Ok(()) | Err(ControlError::NotFound { .. }) => {}
             Err(error) => return Err(error),
@@ -85,7 +86,7 @@ pub async fn create_token(
 }
 
 /// The tokens, by name. One that cannot be read opens nothing, and is a finding.
-pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
+pub fn tokens(state: &View) -> Vec<Token> {
     let read = |document: &Arc<Document>| {
         let stored: TokenRecord = document.read().ok()?;
         let name = document.name().to_owned();
@@ -101,7 +102,7 @@ pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
 }
 
 /// # Errors
-/// When there is no such token, and those of [`skep_backend::Documents::remove_document`].
+/// When there is no such token, and those of [`skep_control::Documents::remove_document`].
 pub async fn remove_token(control: &dyn ControlPlane, name: &str) -> Result<(), ControlError> {
     let found = control.current_state().await?.document(&Kind::Token.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "token", reference: name.to_owned() })?;
@@ -112,7 +113,7 @@ pub async fn remove_token(control: &dyn ControlPlane, name: &str) -> Result<(), 
 ///
 /// # Errors
 /// When the manager has had no contact with a leader for too long.
-pub async fn confirmed_state(control: &dyn ControlPlane) -> Result<Arc<dyn ClusterState>, ControlError> {
+pub async fn confirmed_state(control: &dyn ControlPlane) -> Result<Arc<View>, ControlError> {
     control.recent_state(LEASE).await
 }
 
@@ -122,12 +123,12 @@ pub fn is_token(text: &str) -> bool {
 }
 
 /// The token with this text, if it is valid at `now` and not limited to stacks.
-pub fn find_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Option<Token> {
+pub fn find_token(state: &View, text: &str, now: Timestamp) -> Option<Token> {
     find_any_token(state, text, now).filter(|token| token.stacks.is_empty())
 }
 
 /// For callers that enforce [`Token::stacks`].
-pub fn find_any_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Option<Token> {
+pub fn find_any_token(state: &View, text: &str, now: Timestamp) -> Option<Token> {
     let (name, _) = text.strip_prefix(PREFIX)?.split_once('_')?;
     let document = state.document(&Kind::Token.path("", name))?;
     let stored: TokenRecord = document.read().ok()?;

@@ -1,8 +1,8 @@
 //! Carries out actions of operators.
 
-use skep_backend::ControlError;
-use skep_backend::control::Resolve;
-use skep_backend::control::ServiceUpdate;
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::Resolve;
+use skep_proto::ControlError;
 use skep_proto::model::action::Action;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
@@ -10,7 +10,7 @@ use crate::Backend;
 
 impl Backend {
     /// # Errors
-    /// Those of [`skep_backend::ControlPlane`]; also when the object changes at the same time.
+    /// Those of [`skep_control::ControlPlane`]; also when the object changes at the same time.
     pub async fn perform(&self, action: &Action) -> Result<(), ControlError> {
         let control = self.control()?;
         match action {

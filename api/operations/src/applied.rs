@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt};
 use skep_backend::events::Event;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::compose::ComposeService;
 use skep_proto::model::pre_deploy::is_step;
 use skep_proto::model::{NodeId, NodeState, Service, Task, TaskState, Timestamp};
@@ -18,14 +18,14 @@ use crate::Backend;
 const POLL: Duration = Duration::from_secs(1);
 
 /// Those of one project, or of all.
-pub fn services(state: &dyn ClusterState, project: Option<&str>) -> Vec<Arc<Service>> {
+pub fn services(state: &View, project: Option<&str>) -> Vec<Arc<Service>> {
     let mut all = state.services();
     all.retain(|one| ComposeService::of(&one.spec).is_some_and(|own| project.is_none_or(|name| name == own.project)));
     all
 }
 
 /// The tasks on nodes that are up: those that have not ended, and the last one of each slot without such a task.
-pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
+pub fn tasks(state: &View, service: &Service) -> Vec<Task> {
     let slot = |task: &Task| (task.slot, if task.slot == 0 { task.node } else { None });
     let mut all = state.tasks_of(service.id);
     all.retain(|task| !is_step(task.spec_version));
@@ -41,7 +41,7 @@ pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
 }
 
 /// The host name of a node that is down, with a task that nothing has replaced.
-pub fn lost_node(state: &dyn ClusterState, service: &Service) -> Option<String> {
+pub fn lost_node(state: &View, service: &Service) -> Option<String> {
     let all = state.tasks_of(service.id);
     let is_replaced = |task: &Task| {
         all.iter().any(|other| other.slot == task.slot && other.node != task.node && other.in_place().is_some())
@@ -93,9 +93,9 @@ impl Follower {
 
     fn follow_nodes(&mut self) {
         let Ok(state) = self.backend.control().map(|control| control.state()) else { return };
-        let services = services(&*state, self.project.as_deref());
+        let services = services(&state, self.project.as_deref());
         let own = self.backend.node();
-        for node in services.iter().flat_map(|service| tasks(&*state, service)).filter_map(|task| task.node) {
+        for node in services.iter().flat_map(|service| tasks(&state, service)).filter_map(|task| task.node) {
             if Some(node) != own && self.followed.insert(node) {
                 let remote = Arc::clone(&self.backend.remote);
                 let since = *self.positions.get(&node).unwrap_or(&self.since);

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use skep_backend::ControlError;
-use skep_backend::control::ContainerLocation;
-use skep_backend::state::ClusterState;
+use skep_control::ContainerLocation;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::labels::{CONTAINER_NAME_LABEL, STACK_LABEL};
 use skep_proto::model::compose::ComposeService;
 use skep_proto::model::engine::Container;
@@ -14,7 +14,7 @@ use skep_proto::model::{ContainerId, Service, TaskState};
 ///
 /// # Errors
 /// When several services have it: a command must not reach the wrong one.
-pub fn service(state: &dyn ClusterState, name: &str) -> Result<Option<Arc<Service>>, ControlError> {
+pub fn service(state: &View, name: &str) -> Result<Option<Arc<Service>>, ControlError> {
     let name = name.trim_prefix('/');
     let mut services = state.services();
     services.retain(|service| {
@@ -32,7 +32,7 @@ pub fn service(state: &dyn ClusterState, name: &str) -> Result<Option<Arc<Servic
 ///
 /// # Errors
 /// Those of [`service`].
-pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLocation>, ControlError> {
+pub fn find(state: &View, name: &str) -> Result<Option<ContainerLocation>, ControlError> {
     let Some(service) = service(state, name)? else { return Ok(None) };
     let slot = slot(&service, name.trim_start_matches('/'));
     let started = state.tasks_of(service.id).into_iter().filter(|task| {
@@ -52,11 +52,7 @@ pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLoca
 ///
 /// # Errors
 /// Those of [`service`].
-pub fn find_successor(
-    state: &dyn ClusterState,
-    name: &str,
-    plain: &Container,
-) -> Result<Option<ContainerLocation>, ControlError> {
+pub fn find_successor(state: &View, name: &str, plain: &Container) -> Result<Option<ContainerLocation>, ControlError> {
     let stack = service(state, name)?.and_then(|service| service.spec.annotations.labels.get(STACK_LABEL).cloned());
     if stack.is_some_and(|stack| plain.compose_service(&stack).is_some()) { find(state, name) } else { Ok(None) }
 }

@@ -1,8 +1,9 @@
 //! The way out for a stored document that cannot be read. Nothing but this request replaces one.
 
-use skep_backend::stacks::Draft;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane, Documents};
+use skep_control::{ControlPlane, Documents};
+use skep_core::stacks::Draft;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::Stored;
 use skep_proto::model::kube::namespace::Namespace;
@@ -17,14 +18,14 @@ enum Write {
 /// # Errors
 /// When there is no such document or it can be read, and those of [`Documents::remove_document`].
 pub async fn discard(control: &dyn ControlPlane, path: &str) -> Result<(), ControlError> {
-    let write = decide(&*control.current_state().await?, path)?;
+    let write = decide(&control.current_state().await?, path)?;
     match write {
         Write::Remove(id, version) => control.remove_document(id, version).await,
         Write::Put(document) => control.put_document(document).await.map(drop),
     }
 }
 
-fn decide(state: &dyn ClusterState, path: &str) -> Result<Write, ControlError> {
+fn decide(state: &View, path: &str) -> Result<Write, ControlError> {
     let missing = || ControlError::NotFound { kind: "document", reference: path.to_owned() };
     let document = state.document(path).ok_or_else(missing)?;
     if document.check().is_ok() {

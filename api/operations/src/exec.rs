@@ -1,8 +1,8 @@
 //! Processes in containers of any node. Those of this node need no leader.
 
-use skep_backend::RemoteError;
 use skep_backend::engine::{Attached, TerminalSize};
-use skep_backend::remote::Terminal;
+use skep_control::RemoteError;
+use skep_control::remote::Terminal;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ExecConfig;
 

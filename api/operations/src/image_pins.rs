@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use skep_backend::ControlError;
-use skep_backend::control::Resolve;
 use skep_backend::engine::{Distribution, EngineError};
 use skep_backend::image_transfer::SharedManifest;
+use skep_core::stacks::Resolve;
 use skep_io::task::boxed;
+use skep_proto::ControlError;
 use skep_proto::digest::Digest;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::Labels;
@@ -278,7 +278,7 @@ impl Backend {
 
     /// See [`Logins::for_image`](skep_proto::model::registry_auth::Logins::for_image).
     pub fn registry_auth(&self, labels: &Labels, image: &str, own: Option<RegistryAuth>) -> Option<RegistryAuth> {
-        let logins = self.control().map(|control| crate::logins::stored(&*control.state())).unwrap_or_default();
+        let logins = self.control().map(|control| crate::logins::stored(&control.state())).unwrap_or_default();
         logins.for_image(labels, image, own)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::image_transfer::{DeliveredImage, FetchImage};
 use skep_proto::model::storage::{ClusterImages, MissingNode, PlacedImage, StorageReport, StoredImage};
 use skep_proto::model::{NodeId, NodeState};

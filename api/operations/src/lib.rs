@@ -25,9 +25,11 @@ pub mod volumes;
 
 use std::sync::Arc;
 
-use skep_backend::{ControlError, ControlPlane, Engine, EngineError, RemoteEngines, Swarm, counters};
 use skep_proto::model::{Clock, NodeId};
 
+use skep_backend::{Engine, EngineError, counters};
+use skep_control::{ControlPlane, RemoteEngines, Swarm};
+use skep_proto::ControlError;
 pub use survey::Surveys;
 
 /// What an API needs on one node.

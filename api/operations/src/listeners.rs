@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::awaited_ports::{AwaitedPorts, Page};
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState};
@@ -50,7 +50,7 @@ impl fmt::Display for DeadRoute {
 /// By the name of the service.
 pub async fn dead_routes(
     surveys: &dyn Surveys,
-    state: &dyn ClusterState,
+    state: &View,
     mut services: Vec<Arc<Service>>,
 ) -> BTreeMap<String, DeadRoute> {
     services.retain(|service| AwaitedPorts::of(&service.spec, false).is_some());
@@ -69,7 +69,7 @@ pub async fn dead_routes(
 /// The ports of the oldest running task of each service that is to stay, and whose node answers.
 pub async fn listening(
     surveys: &dyn Surveys,
-    state: &dyn ClusterState,
+    state: &View,
     services: Vec<ServiceId>,
 ) -> BTreeMap<ServiceId, BTreeSet<u16>> {
     ports_of(surveys, services.into_iter().filter_map(|id| oldest(state, id, is_running)).collect()).await
@@ -78,7 +78,7 @@ pub async fn listening(
 /// The routes whose pages that task of each service answers without an error of the server.
 pub async fn answered(
     surveys: &dyn Surveys,
-    state: &dyn ClusterState,
+    state: &View,
     services: &[Arc<Service>],
 ) -> BTreeMap<ServiceId, BTreeSet<String>> {
     let mut tasks = Tasks::new();
@@ -109,7 +109,7 @@ fn is_running(task: &Task) -> bool {
     task.status.state == TaskState::Running
 }
 
-fn oldest(state: &dyn ClusterState, service: ServiceId, is_meant: impl Fn(&Task) -> bool) -> Option<(String, Task)> {
+fn oldest(state: &View, service: ServiceId, is_meant: impl Fn(&Task) -> bool) -> Option<(String, Task)> {
     let can_answer = |task: &Task| {
         let node = task.node.and_then(|id| state.node(id));
         is_meant(task) && task.desired <= TaskState::Complete && node.is_some_and(|node| node.state == NodeState::Ready)

@@ -1,7 +1,8 @@
 //! Which node has a container or an exec session, or is meant by a client.
 
-use skep_backend::control::ContainerLocation;
-use skep_backend::{ControlError, EngineError};
+use skep_backend::EngineError;
+use skep_control::ContainerLocation;
+use skep_proto::ControlError;
 use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::{Availability, ContainerId, Node, NodeId, NodeState};
 
@@ -18,7 +19,7 @@ impl Backend {
     /// Finds a container by id, unique prefix of one, or name.
     ///
     /// # Errors
-    /// Those of [`skep_backend::ControlPlane::locate_container`].
+    /// Those of [`skep_control::ControlPlane::locate_container`].
     pub async fn locate_container(&self, reference: &str) -> Result<Location, ControlError> {
         match self.engine.container(reference).await {
             Err(EngineError::NoSuchContainer(_)) => self.locate_elsewhere(reference).await,
@@ -33,17 +34,15 @@ impl Backend {
     /// When several services have the name.
     pub async fn locate_named(&self, name: &str) -> Result<Option<ContainerLocation>, ControlError> {
         match (self.engine.container(name).await, self.control()) {
-            (Err(EngineError::NoSuchContainer(_)), Ok(control)) => {
-                crate::container_names::find(&*control.state(), name)
-            }
+            (Err(EngineError::NoSuchContainer(_)), Ok(control)) => crate::container_names::find(&control.state(), name),
             // The container that has the name now may be on another node.
             (Ok(own), Ok(control))
                 if own.config.identity.as_ref().is_some_and(|own| own.name == name.trim_start_matches('/')) =>
             {
-                crate::container_names::find(&*control.state(), name)
+                crate::container_names::find(&control.state(), name)
             }
             (Ok(own), Ok(control)) if own.state.pid == 0 && own.config.spec.labels.contains_key(PROJECT_LABEL) => {
-                crate::container_names::find_successor(&*control.state(), name, &own)
+                crate::container_names::find_successor(&control.state(), name, &own)
             }
             _ => Ok(None),
         }
@@ -64,7 +63,7 @@ impl Backend {
     /// Finds an exec session by its id, which starts with its container's id.
     ///
     /// # Errors
-    /// Those of [`skep_backend::ControlPlane::locate_container`].
+    /// Those of [`skep_control::ControlPlane::locate_container`].
     pub async fn locate_exec(&self, id: &str) -> Result<Location, ControlError> {
         match (self.engine.exec(id).await, ContainerId::prefix_of_exec(id)) {
             (Err(EngineError::NoSuchExec(_)), Some(container)) => self.locate_elsewhere(container).await,
@@ -76,7 +75,7 @@ impl Backend {
     /// label it is always the same one, whose build cache then helps.
     ///
     /// # Errors
-    /// Those of [`skep_backend::ControlPlane::node`]; also when no node with the label is ready for work.
+    /// Those of [`skep_control::ControlPlane::node`]; also when no node with the label is ready for work.
     pub async fn locate_node(&self, reference: &str) -> Result<Location, ControlError> {
         let control = self.control()?;
         let id = match reference.split_once('=') {

@@ -1,7 +1,8 @@
 //! The logins to registries that the cluster stores, for itself or for one stack.
 
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::registry_auth::{Login, Logins, canonical};
 use skep_proto::reference::server_host;
 
@@ -12,7 +13,7 @@ const MAX_LOGINS: usize = 500;
 /// Bytes of a login. A service account's key of Google has about 2,400, and a token of Amazon's up to 3,000.
 const MAX_BYTES: usize = 16 << 10;
 
-pub fn stored(state: &dyn ClusterState) -> Logins {
+pub fn stored(state: &View) -> Logins {
     Logins::of(state.document(&Logins::path()).as_deref())
 }
 

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
-use skep_backend::control::{TaskFilter, TaskView};
-use skep_backend::{ControlError, ControlPlane, RemoteError};
+use skep_backend::swarm::TaskView;
+use skep_control::{ControlPlane, RemoteError, TaskFilter};
+use skep_proto::ControlError;
 use skep_proto::model::ServiceId;
 use skep_proto::model::engine::{LogLine, LogQuery};
 

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_control::state::Followed;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::action::Action;
 use skep_proto::model::{ContainerId, Service, Task, TaskState};
 
@@ -29,8 +31,8 @@ impl Backend {
         }
         let state = control.state();
         let service = match named {
-            Some(_) => container_names::service(&*state, container)?,
-            None => by_id(&*state, container),
+            Some(_) => container_names::service(&state, container)?,
+            None => by_id(&state, container),
         };
         let Some(service) = service else { return Ok(false) };
         let is_in_place = service.spec.task.restarts_in_place;
@@ -50,7 +52,7 @@ impl Backend {
     }
 }
 
-fn by_id(state: &dyn ClusterState, id: &str) -> Option<Arc<Service>> {
+fn by_id(state: &View, id: &str) -> Option<Arc<Service>> {
     let has_id = |task: &Task| id.len() >= SHORT_ID && ContainerId::of_task(task.id, 0).to_string().starts_with(id);
     applied::services(state, None).into_iter().find(|service| applied::tasks(state, service).iter().any(has_id))
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::{ControlError, RemoteError};
+use skep_control::RemoteError;
+use skep_proto::ControlError;
 use skep_proto::model::recovery::{Snapshot, SnapshotCall, SnapshotList, SnapshotRequest};
 use skep_proto::model::{Node, NodeState};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::stack_storage::other_owners;
+use skep_core::stack_storage::other_owners;
 
 use crate::Backend;
 use crate::volumes::is_anonymous;
@@ -13,7 +13,7 @@ impl Backend {
         volumes.retain(|name| !name.is_empty() && !is_anonymous(name));
         let (Some(own), false) = (self.node(), volumes.is_empty()) else { return Some(BTreeMap::new()) };
         match self.control() {
-            Ok(control) => Some(other_owners(&*control.state(), &volumes, own)),
+            Ok(control) => Some(other_owners(&control.state(), &volumes, own)),
             Err(_) => self.swarm.other_owners(volumes).await,
         }
     }

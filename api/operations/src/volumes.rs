@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_backend::EngineError;
+use skep_control::RemoteError;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::engine::Volume;
@@ -46,10 +48,10 @@ impl Backend {
             standbys.extend(record.standbys.iter().map(|standby| standby.node));
         }
         let (progress, standby_ages) = tokio::join!(
-            ask_all(&*state, busy, |node| self.remote.incoming_volumes(node)),
-            ask_all(&*state, standbys, |node| self.remote.standby_ages(node))
+            ask_all(&state, busy, |node| self.remote.incoming_volumes(node)),
+            ask_all(&state, standbys, |node| self.remote.standby_ages(node))
         );
-        Ok(with_progress(&*state, &Live { progress, standby_ages }))
+        Ok(with_progress(&state, &Live { progress, standby_ages }))
     }
 
     /// Removes a volume of this node. Tasks then no longer wait for its data.
@@ -106,7 +108,7 @@ fn is_folder(volume: &Volume) -> bool {
 
 /// The answers of those nodes that give one at once.
 async fn ask_all<T, F: Future<Output = Result<T, RemoteError>>>(
-    state: &dyn ClusterState,
+    state: &View,
     mut nodes: BTreeSet<NodeId>,
     ask: impl Fn(NodeId) -> F,
 ) -> BTreeMap<NodeId, T> {
@@ -116,11 +118,11 @@ async fn ask_all<T, F: Future<Output = Result<T, RemoteError>>>(
 }
 
 /// The named volumes of all nodes, by name; the current copies first.
-pub fn copies(state: &dyn ClusterState) -> Vec<VolumeCopy> {
+pub fn copies(state: &View) -> Vec<VolumeCopy> {
     with_progress(state, &Live::default())
 }
 
-fn with_progress(state: &dyn ClusterState, live: &Live) -> Vec<VolumeCopy> {
+fn with_progress(state: &View, live: &Live) -> Vec<VolumeCopy> {
     let records = state.volumes();
     // The sealed copies of a move are not listed beside their record.
     let places = |record: &ClusterVolume| {
@@ -145,7 +147,7 @@ fn with_progress(state: &dyn ClusterState, live: &Live) -> Vec<VolumeCopy> {
     copies
 }
 
-fn of_record(state: &dyn ClusterState, record: &ClusterVolume, live: &Live) -> VolumeCopy {
+fn of_record(state: &View, record: &ClusterVolume, live: &Live) -> VolumeCopy {
     let condition = match state.node(record.owner) {
         Some(node) if node.state != NodeState::Ready => CopyState::Unavailable,
         Some(node) if record.may_be_empty || !node.description.lacks_volume(record.name()) => CopyState::Current,
@@ -179,7 +181,7 @@ fn of_record(state: &dyn ClusterState, record: &ClusterVolume, live: &Live) -> V
     }
 }
 
-fn standby_status(state: &dyn ClusterState, record: &ClusterVolume, standby: &Standby, live: &Live) -> StandbyStatus {
+fn standby_status(state: &View, record: &ClusterVolume, standby: &Standby, live: &Live) -> StandbyStatus {
     let Some(node) = state.node(standby.node) else {
         return StandbyStatus { error: "its node was removed".into(), ..StandbyStatus::default() };
     };

@@ -9,9 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rustls::ServerConfig;
-use skep_backend::Swarm;
-use skep_backend::control::ControlError;
+use skep_control::Swarm;
 use skep_manager::ca::web;
+use skep_proto::ControlError;
 use skep_proto::model::{Cluster, Timestamp};
 
 use crate::node::now;

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use skep_backend::Swarm;
 use skep_docker::{self as docker, Listener, TlsSettings};
 use skep_identity::files::ServerFiles;
 use tokio::net::TcpListener;
@@ -20,6 +19,7 @@ use tokio::net::TcpListener;
 pub use address::{ApiAddress, TcpAddress};
 pub use certificates::Certificates;
 pub use cluster_certificate::{ClusterCertificate, is_host_name};
+use skep_control::Swarm;
 pub use timed::timed;
 
 /// Why plain TCP must be asked for.

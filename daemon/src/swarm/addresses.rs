@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use skep_backend::control::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::node::CLUSTER_PORT;
 
 use crate::sys;

@@ -29,13 +29,15 @@ use rustix::fs::RenameFlags;
 use rustls::ServerConfig;
 use saved::SavedMembership;
 use skep_agent::managers::{ManagerAccess, Managers};
-use skep_backend::control::{ControlError, ControlPlane, InitRequest, JoinRequest, LocalState, Swarm, SwarmStatus};
+use skep_backend::swarm::{InitRequest, JoinRequest};
+use skep_control::{ControlPlane, LocalState, Swarm, SwarmStatus};
 use skep_identity::{Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal};
 use skep_io::backoff::Backoff;
 use skep_manager::lock::{self, Guard};
 use skep_manager::raft::keys::{KeyError, UnlockKey};
 use skep_manager::{Manager, NewCluster, ca, control};
 use skep_network::config::ENCRYPTED_PORT;
+use skep_proto::ControlError;
 use skep_proto::model::node::{Departure, ManagerMembership};
 use skep_proto::model::{
     Annotations, Clock, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,

@@ -129,11 +129,11 @@ pub enum LocalState {
 #[async_trait]
 pub trait Documents: Send + Sync + 'static {
     /// The state as this manager has it: it may lack the latest changes that other managers acknowledged.
-    fn state(&self) -> Arc<dyn ClusterState>;
+    fn state(&self) -> Arc<View>;
     /// A state that contains every change acknowledged before this call.
-    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError>;
+    async fn current_state(&self) -> Result<Arc<View>, ControlError>;
     /// A state that contains every change acknowledged more than `age` ago. Most calls need no other manager.
-    async fn recent_state(&self, _age: Duration) -> Result<Arc<dyn ClusterState>, ControlError> {
+    async fn recent_state(&self, _age: Duration) -> Result<Arc<View>, ControlError> {
         self.current_state().await
     }
     fn follow(&self) -> Followed;

@@ -33,7 +33,7 @@ pub trait Routes: Send + Sync {
 }
 
 /// What the user must know before the cluster's first order: it agrees to the authority's terms.
-pub fn terms(spec: &ServiceSpec, state: &dyn ClusterState) -> Option<String> {
+pub fn terms(spec: &ServiceSpec, state: &View) -> Option<String> {
     spec.routes().iter().find(|route| route.tls == Tls::Acme)?;
     let is_usual = state.cluster()?.gateway.as_ref().is_none_or(|settings| settings.acme_directory == LETS_ENCRYPT);
     (is_usual && state.documents(&Kind::AcmeAccount.prefix()).is_empty()).then(|| {

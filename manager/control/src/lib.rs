@@ -4,6 +4,7 @@
 //! The state that they return is the core's [`View`](skep_core::view::View).
 
 mod control;
+pub mod duties;
 pub mod gateway;
 pub mod protection;
 pub mod remote;

@@ -9,14 +9,14 @@ use skep_proto::model::{ConfigId, DocumentId, NetworkId, NodeId, SecretId, Servi
 
 /// A version of the state, and the changes that follow it.
 pub struct Followed {
-    pub state: Arc<dyn ClusterState>,
+    pub state: Arc<View>,
     /// Changes that come quickly one after the other arrive together. Does not end when this manager stops.
     pub changes: BoxStream<'static, StateChange>,
 }
 
 /// A later version, and what is different in it.
 pub struct StateChange {
-    pub state: Arc<dyn ClusterState>,
+    pub state: Arc<View>,
     pub changed: Changed,
 }
 

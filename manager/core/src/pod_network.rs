@@ -7,7 +7,7 @@ use skep_proto::model::NetworkSpec;
 use skep_proto::model::addressing::overlap;
 use skep_proto::model::kube::namespace::{POD_NETWORK, halves, shared_network};
 
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// 10.42.0.0/16 for pods and 10.43.0.0/16 for Services, as in k3s.
 const PREFERRED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 15);
@@ -15,7 +15,7 @@ const PREFERRED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 15);
 const SMALLEST: u8 = 24;
 
 /// The subnet that the network has, or is to get. `None` if the cluster's pools have no room.
-pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
+pub fn subnet(state: &View) -> Option<Ipv4Net> {
     let networks = state.networks();
     let nodes = state.nodes();
     if let Some(network) = networks.iter().find(|network| network.spec.annotations.name == POD_NETWORK) {
@@ -43,7 +43,7 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
 }
 
 /// What the planner of the Kubernetes API creates before it includes the first pods.
-pub fn missing(state: &dyn ClusterState) -> Option<NetworkSpec> {
+pub fn missing(state: &View) -> Option<NetworkSpec> {
     if state.networks().iter().any(|network| network.spec.annotations.name == POD_NETWORK) {
         return None;
     }

@@ -7,10 +7,10 @@ use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::storage::{StackStorage, Storage};
 
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// Those of the volumes that a stack has on another node than `own`, with that node's host name.
-pub fn other_owners(state: &dyn ClusterState, volumes: &[String], own: NodeId) -> BTreeMap<String, String> {
+pub fn other_owners(state: &View, volumes: &[String], own: NodeId) -> BTreeMap<String, String> {
     let records = state.volumes();
     let owner = |volume: &String| {
         let [record] = records.iter().filter(|record| record.name() == volume).collect::<Vec<_>>()[..] else {
@@ -26,7 +26,7 @@ pub fn other_owners(state: &dyn ClusterState, volumes: &[String], own: NodeId) -
 }
 
 /// The storage of all other stacks, also of removed ones.
-pub fn of_others(state: &dyn ClusterState, stack: &str) -> Vec<Storage> {
+pub fn of_others(state: &View, stack: &str) -> Vec<Storage> {
     let documents = state.documents(&Kind::Stack.prefix());
     // A document that cannot be read is a finding, and must not block other stacks.
     let stacks = documents.iter().filter_map(|document| document.read::<Stack>().ok());
@@ -34,7 +34,7 @@ pub fn of_others(state: &dyn ClusterState, stack: &str) -> Vec<Storage> {
 }
 
 /// What is stored, and what the services have now. Docker's clients change services without updating the record.
-pub fn known(state: &dyn ClusterState, stack: &str) -> Result<StackStorage, Unreadable> {
+pub fn known(state: &View, stack: &str) -> Result<StackStorage, Unreadable> {
     let mut storage = state.stack(stack)?.storage;
     let services = state.services();
     let specs = services.iter().map(|service| &service.spec);

@@ -18,7 +18,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 
 pub use self::planner::*;

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use skep_cluster::ControlError;
-use skep_cluster::stacks::Step;
+use skep_proto::ControlError;
 use skep_proto::model::ServiceSpec;
 
 use crate::admission::refusal::to_control_error;
 use crate::admission::{addresses, ports, routes, steps};
+use crate::stacks::Step;
 use crate::view::View;
 
 /// A private copy of the state that takes steps as the leader does.

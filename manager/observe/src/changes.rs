@@ -11,14 +11,14 @@ use skep_proto::reference::without_digest;
 #[serde(rename_all = "PascalCase", default)]
 pub struct Changes {
     /// Oldest first.
-    pub changes: Vec<Change>,
+    pub changes: Vec<RecordedChange>,
     /// The answer is full, so older changes may be left out.
     pub is_cut: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Change {
+pub struct RecordedChange {
     /// Milliseconds since the Unix epoch.
     pub at: Timestamp,
     /// Empty if the cluster made the change, as the autoscaler does.
@@ -36,11 +36,11 @@ pub struct Change {
 
 impl Changes {
     pub fn of(events: Vec<Event>) -> Self {
-        Self { is_cut: events.len() >= MAX_CHANGES, changes: events.into_iter().map(Change::of).collect() }
+        Self { is_cut: events.len() >= MAX_CHANGES, changes: events.into_iter().map(RecordedChange::of).collect() }
     }
 }
 
-impl Change {
+impl RecordedChange {
     fn of(event: Event) -> Self {
         let value = |key: &str| {
             let side = |end: &str| event.attributes.get(&format!("{key}.{end}")).cloned();

@@ -13,9 +13,10 @@ pub use skep_proto::model::document::records::Webhook;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::{Document, Timestamp, Version};
 
-use skep_backend::stacks::Draft;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_core::view::View;
+use skep_proto::ControlError;
 
 /// A problem must last this long to be reported, and must be gone this long to be over: what comes and goes sends nothing.
 pub const SETTLED: Duration = Duration::from_secs(30);
@@ -32,7 +33,7 @@ const MIN_PERIOD: u64 = 10;
 ///
 /// # Errors
 /// For an address that is not one of HTTP, a name that is taken, and those of
-/// [`skep_backend::Documents::put_document`].
+/// [`skep_control::Documents::put_document`].
 pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) -> Result<(), ControlError> {
     let is_address = ["https://", "http://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
     if !is_address || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
@@ -55,7 +56,7 @@ pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) 
 }
 
 /// The webhooks with their documents, by name. One that cannot be read is a finding.
-pub fn list(state: &dyn ClusterState) -> Vec<(std::sync::Arc<Document>, Webhook)> {
+pub fn list(state: &View) -> Vec<(std::sync::Arc<Document>, Webhook)> {
     let read = |document: std::sync::Arc<Document>| {
         let webhook = document.read().ok()?;
         Some((document, webhook))
@@ -64,7 +65,7 @@ pub fn list(state: &dyn ClusterState) -> Vec<(std::sync::Arc<Document>, Webhook)
 }
 
 /// # Errors
-/// When there is no such webhook, and those of [`skep_backend::Documents::remove_document`].
+/// When there is no such webhook, and those of [`skep_control::Documents::remove_document`].
 pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), ControlError> {
     let found = control.current_state().await?.document(&Kind::Webhook.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "webhook", reference: name.to_owned() })?;
@@ -75,7 +76,7 @@ pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), Contro
 ///
 /// # Errors
 /// When the webhook was changed or removed concurrently, and those of
-/// [`skep_backend::Documents::put_document`].
+/// [`skep_control::Documents::put_document`].
 pub async fn store(control: &dyn ControlPlane, old: &Document, webhook: &Webhook) -> Result<(), ControlError> {
     control.put_document(Draft::update(old, webhook).into_document()).await.map(drop)
 }

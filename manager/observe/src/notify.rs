@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::StatusCode;
 use serde_json::Value;
-use skep_backend::ControlPlane;
+use skep_control::ControlPlane;
 use skep_operations::Backend;
 use skep_proto::model::document::records::Undelivered;
 use skep_proto::model::finding::Finding;
@@ -41,7 +41,7 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
         loop {
             interval.tick().await;
             let Ok(control) = backend.control() else { continue };
-            let webhooks = notifications::list(&*control.state());
+            let webhooks = notifications::list(&control.state());
             let before = earlier.take();
             if webhooks.is_empty() {
                 continue;
@@ -49,7 +49,7 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
             let now = (backend.clock)();
             let managers = control.managers().await;
             let leader = managers.iter().find_map(|(id, manager)| manager.leader.then_some(*id));
-            let overview = || Overview::after(before.as_ref(), &*control.state(), &managers, Audience::Viewers);
+            let overview = || Overview::after(before.as_ref(), &control.state(), &managers, Audience::Viewers);
             // Without a leader the state is outdated, so that nothing else is known.
             let lost = if leader.is_none() { findings::find_managers(&overview()) } else { None };
             leaderless.report(&webhooks, lost, now).await;

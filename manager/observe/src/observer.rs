@@ -20,8 +20,9 @@ use crate::findings;
 use crate::history::{self, Entry};
 use crate::overview::{Audience, Overview};
 use skep_backend::events::Event;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
 use skep_operations::Backend;
+use skep_proto::ControlError;
 
 /// A snapshot of an unchanged state is used for this long: ages and recent failures change without a new state.
 const UNCHANGED: Duration = Duration::from_secs(5);
@@ -128,7 +129,7 @@ impl Observer {
         }
         let managers = control.managers().await;
         let mut overview =
-            Overview::after(latest.as_ref().map(|(latest, _)| &latest.overview), &*state, &managers, self.audience);
+            Overview::after(latest.as_ref().map(|(latest, _)| &latest.overview), &state, &managers, self.audience);
         overview.routes = routes(&*control).await;
         self.inner.outputs.start(&self.backend, &overview);
         self.inner.loads.start(&self.backend, &overview);

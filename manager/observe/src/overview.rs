@@ -10,9 +10,6 @@ pub mod testing;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use skep_backend::control::ManagerStatus;
-use skep_backend::exposure::Exposure;
-use skep_backend::state::{ClusterState, CrowdedMember, HeldMember, TaskCounts};
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::backup::{BackupTarget, Place, StateBackups, restored_path};
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
@@ -32,6 +29,11 @@ use skep_proto::reference::without_digest;
 pub use skep_proto::labels::STACK_LABEL;
 
 pub use documents::DocumentChecks;
+use skep_backend::swarm::ManagerStatus;
+use skep_core::exposure::Exposure;
+use skep_core::placement::distance::CrowdedMember;
+use skep_core::placement::holder::HeldMember;
+use skep_core::view::{TaskCounts, View};
 pub use slots::{Slot, is_live, place_of};
 pub use tasks::Tasks;
 
@@ -102,7 +104,7 @@ pub struct Overview {
     /// Raft index of the state that it shows.
     pub index: u64,
     pub now: Timestamp,
-    /// See [`ClusterState::ahead`].
+    /// See [`View::ahead`].
     pub ahead: std::time::Duration,
     /// Managers first, then by name.
     pub nodes: Vec<NodeOverview>,
@@ -133,7 +135,7 @@ pub struct Overview {
     pub releases: BTreeMap<String, (Meta, Release)>,
     /// The webhooks that do not get their messages, by the path of their document.
     pub undelivered: Vec<(String, skep_proto::model::document::records::Undelivered)>,
-    pub conflicts: Vec<skep_backend::ownership::Conflict>,
+    pub conflicts: Vec<skep_core::ownership::Conflict>,
     /// The followed stacks, each with the time of its last change.
     pub follows: Vec<(String, Timestamp, skep_proto::model::follow::Follow)>,
     /// The stacks that are previews.
@@ -304,7 +306,7 @@ fn natural(name: &str) -> (String, u64) {
 }
 
 impl Overview {
-    pub fn new(state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
+    pub fn new(state: &View, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
         Self::after(None, state, managers, Audience::Admins)
     }
 
@@ -312,7 +314,7 @@ impl Overview {
     /// audience.
     pub fn after(
         earlier: Option<&Self>,
-        state: &dyn ClusterState,
+        state: &View,
         managers: &BTreeMap<NodeId, ManagerStatus>,
         audience: Audience,
     ) -> Self {
@@ -375,7 +377,7 @@ impl Overview {
             namespaces: state.documents(&Kind::Namespace.prefix()),
             releases: crate::findings::releases::last(state, audience),
             undelivered: crate::findings::alerts::undelivered(state),
-            conflicts: skep_backend::ownership::conflicts(state),
+            conflicts: skep_core::ownership::conflicts(state),
             follows: crate::findings::repositories::stored(state),
             previews: crate::findings::previews::stacks(state),
             backup_targets: state.cluster().iter().flat_map(|cluster| &cluster.backup_targets).map(node_of).collect(),
@@ -423,7 +425,7 @@ impl Overview {
 
 fn read_services(
     earlier: Option<&Overview>,
-    state: &dyn ClusterState,
+    state: &View,
     positions: &HashMap<NodeId, usize>,
     audience: Audience,
 ) -> Vec<ServiceOverview> {

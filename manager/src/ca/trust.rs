@@ -2,7 +2,7 @@
 //! first trusts both roots and gets a certificate of the new one. The old root is removed when all nodes have done so.
 
 use rustls_pki_types::CertificateDer;
-use skep_backend::control::NodeTls;
+use skep_backend::swarm::NodeTls;
 use skep_identity::{RootDigest, pem};
 use skep_proto::model::node::NodeTrust;
 use skep_proto::model::{Cluster, Node, NodeRole};

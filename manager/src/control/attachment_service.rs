@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use skep_backend::control::ControlError;
 use skep_identity::Identity;
+use skep_proto::ControlError;
 use skep_proto::model::{ContainerId, NetworkId, NodeId};
 use skep_rpc::attach::attachments_server::{Attachments, AttachmentsServer};
 use skep_wire::attach as wire;

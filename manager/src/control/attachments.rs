@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_backend::control::ControlError;
+use skep_proto::ControlError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::compose::ComposeService;
 use skep_proto::model::{ContainerId, Network, NetworkId, NodeId, TaskId, TaskState};

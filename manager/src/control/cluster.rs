@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::control::{ControlError, Rotations};
+use skep_control::Rotations;
+use skep_proto::ControlError;
 use skep_proto::model::cluster::{RootRotation, Unlock};
 use skep_proto::model::{Cluster, ClusterSpec, NodeRole, Version};
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::control::{ControlError, ObjectFilter};
-use skep_backend::release::as_configs::ShownConfig;
-use skep_backend::stacks::Step;
+use skep_control::ObjectFilter;
 use skep_core::admission::secrets as admitted;
+use skep_core::release::as_configs::ShownConfig;
+use skep_core::stacks::Step;
+use skep_proto::ControlError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::{Config, ConfigId, ConfigSpec, Version};
 
@@ -106,7 +107,7 @@ impl Control {
         state: &Arc<State>,
         search: impl FnOnce(&View) -> Vec<ShownConfig> + Send + 'static,
     ) -> Result<Vec<ShownConfig>, ControlError> {
-        let view = View(Arc::clone(state));
+        let view = View::new(Arc::clone(state));
         let found = self.parts.workers.run(move || search(&view)).await;
         found.map_err(|error| ControlError::Internal {
             context: "cannot read the releases".into(),

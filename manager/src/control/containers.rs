@@ -1,6 +1,7 @@
 //! Containers of tasks, on any node.
 
-use skep_backend::control::{ContainerLocation, ControlError};
+use skep_control::ContainerLocation;
+use skep_proto::ControlError;
 use skep_proto::model::{ContainerId, Task, TaskId};
 
 use super::Control;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_backend::control::ControlError;
 use skep_core::admission::documents as admitted;
+use skep_proto::ControlError;
 use skep_proto::model::{Document, DocumentId, Version};
 
 use super::{Control, from_proposal, refusal};

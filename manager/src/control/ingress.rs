@@ -1,7 +1,7 @@
 //! Creates and removes the routing mesh.
 
-use skep_backend::control::ControlError;
 use skep_core::admission::ingress::{creation, removal};
+use skep_proto::ControlError;
 use skep_proto::model::{NetworkId, NetworkSpec};
 
 use super::Control;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use skep_backend::control::ControlError;
+use skep_proto::ControlError;
 
 use super::{from_proposal, refusal};
 use crate::store::{Group, Outcome, Propose, Refusal, State};

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
-use skep_backend::control::ObjectFilter;
+use skep_control::ObjectFilter;
 pub use skep_core::admission::lookup::find;
 use skep_proto::model::{Annotations, Labels};
 

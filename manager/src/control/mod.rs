@@ -43,17 +43,10 @@ use author::Signed;
 use futures_util::FutureExt;
 use futures_util::stream::BoxStream;
 use readings::Readings;
-use skep_backend::BoxDuplex;
-use skep_backend::control::{
-    ContainerLocation, ControlError, ControlPlane, Documents, ManagerStatus, NodeStatus, ObjectFilter, Reference,
-    Rotations, ServiceStatus, ServiceUpdate, TaskFilter, TaskView,
-};
 use skep_backend::counters::TaskCounters;
 use skep_backend::events::{ChangeQuery, Event, EventFeed, EventLog};
-use skep_backend::protection::{Protect, Repositories};
-use skep_backend::remote::{EngineStreams, RemoteImages};
-use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
+use skep_backend::{BoxDuplex, Reference};
 use skep_core::admission::refusal;
 use skep_core::view::View;
 use skep_io::thread::Workers;
@@ -81,6 +74,14 @@ pub use attachments::{AttachError, AttachRequest, Attachment};
 pub use cluster::{check_settings, new_unlock_key};
 pub use floating::FloatingService;
 pub use images::ImageService;
+use skep_backend::repositories::Repositories;
+use skep_backend::swarm::{ManagerStatus, NodeStatus, ServiceStatus, TaskView};
+use skep_control::protection::Protect;
+use skep_control::remote::{EngineStreams, RemoteImages};
+use skep_control::state::Followed;
+use skep_control::{ContainerLocation, ControlPlane, Documents, ObjectFilter, Rotations, TaskFilter};
+use skep_core::admission::services::ServiceUpdate;
+use skep_proto::ControlError;
 pub use volumes::VolumeService;
 
 /// How long a call waits for the other managers.
@@ -386,7 +387,7 @@ impl ControlPlane for Control {
     async fn move_volume(&self, name: &str, request: MoveRequest) -> Result<MoveRoute, ControlError> {
         self.move_volume(name, request).await
     }
-    fn gateway(&self) -> Result<&dyn skep_backend::gateway::Routes, ControlError> {
+    fn gateway(&self) -> Result<&dyn skep_control::gateway::Routes, ControlError> {
         Ok(self)
     }
     fn protect(&self) -> Result<&dyn Protect, ControlError> {
@@ -424,15 +425,15 @@ impl ControlPlane for Control {
 
 #[async_trait]
 impl Documents for Control {
-    fn state(&self) -> Arc<dyn ClusterState> {
-        Arc::new(View(self.local_state()))
+    fn state(&self) -> Arc<View> {
+        Arc::new(View::new(self.local_state()))
     }
 
-    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
-        Ok(Arc::new(View(self.read().await?)))
+    async fn current_state(&self) -> Result<Arc<View>, ControlError> {
+        Ok(Arc::new(View::new(self.read().await?)))
     }
 
-    async fn recent_state(&self, age: Duration) -> Result<Arc<dyn ClusterState>, ControlError> {
+    async fn recent_state(&self, age: Duration) -> Result<Arc<View>, ControlError> {
         let is_recent = self.confirmed().is_some_and(|at| at.elapsed() < age);
         if is_recent { Ok(self.state()) } else { self.current_state().await }
     }
@@ -449,7 +450,7 @@ impl Documents for Control {
         self.remove_document(id, at).await
     }
 
-    async fn transact(&self, steps: Vec<skep_backend::stacks::Step>) -> Result<(), ControlError> {
+    async fn transact(&self, steps: Vec<skep_core::stacks::Step>) -> Result<(), ControlError> {
         self.transact(steps).await
     }
 }

@@ -1,12 +1,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::control::{ControlError, ObjectFilter};
 use skep_core::admission::networks as admitted;
 use skep_proto::model::{Network, NetworkId, NetworkSpec};
 
 use super::{Control, TIMEOUT, lookup};
+use skep_control::ObjectFilter;
 pub use skep_core::admission::networks::find;
+use skep_proto::ControlError;
 
 impl Control {
     pub(super) async fn networks(&self, filter: &ObjectFilter) -> Result<Vec<Arc<Network>>, ControlError> {

@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::control::{ControlError, ManagerStatus, NodeStatus, NodeTls};
+use skep_backend::swarm::{ManagerStatus, NodeStatus, NodeTls};
 use skep_core::volumes::{choice, moves};
+use skep_proto::ControlError;
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::{Availability, Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
 

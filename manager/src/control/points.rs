@@ -3,9 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use skep_backend::control::ControlError;
-use skep_backend::protection::{PartRestore, PointRun, PointWork, Repositories};
+use skep_backend::repositories::Repositories;
+use skep_control::protection::PointWork;
+use skep_core::volumes::parts::{PartRestore, PointRun};
 use skep_core::volumes::protection::{points, schedule, targets};
+use skep_proto::ControlError;
 use skep_proto::model::backup::{BackupHistory, BackupTurn, RepositoryAccess};
 use skep_proto::model::protection::Protection;
 use skep_proto::model::schedule::ScheduleError;

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::control::ControlError;
-use skep_backend::protection::{LocatedVolumes, PointWork, Protect};
+use skep_control::protection::{PointWork, Protect};
 use skep_core::volumes::moves::request::MoveError;
+use skep_core::volumes::parts::LocatedVolumes;
 use skep_core::volumes::protection::{
     self, ProtectionError, backups, labels, last_backups, recovery, restored, retirement, targets,
 };
 use skep_identity::recovery::RecoveryPassword;
+use skep_proto::ControlError;
 use skep_proto::model::Labels;
 use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,

@@ -1,9 +1,9 @@
 //! Requests about routes, the gateway and canaries.
 
 use async_trait::async_trait;
-use skep_backend::ControlError;
-use skep_backend::gateway::Routes;
+use skep_control::gateway::Routes;
 use skep_core::gateway;
+use skep_proto::ControlError;
 use skep_proto::model::certificate::Renewal;
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};

@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::control::{ControlError, ObjectFilter};
+use skep_control::ObjectFilter;
 use skep_core::admission::secrets as admitted;
 use skep_core::view::without_data;
+use skep_proto::ControlError;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Secret, SecretId, SecretSpec, Version};
 

@@ -1,13 +1,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUpdate};
-use skep_backend::state::TaskCounts;
 use skep_core::admission::services as admitted;
 use skep_core::cron;
 use skep_core::orchestrator::clearance::Cause;
 use skep_core::orchestrator::rebalance;
-use skep_core::view::task_counts;
+use skep_core::view::{TaskCounts, task_counts};
 use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{UpdateState, UpdateStatus};
 use skep_proto::model::{Service, ServiceId, ServiceMode, ServiceSpec};
@@ -15,7 +13,11 @@ use skep_proto::model::{Service, ServiceId, ServiceMode, ServiceSpec};
 use super::{Control, lookup};
 use crate::store::{Change, State};
 
+use skep_backend::swarm::ServiceStatus;
+use skep_control::ObjectFilter;
+use skep_core::admission::services::ServiceUpdate;
 pub use skep_core::admission::services::find;
+use skep_proto::ControlError;
 
 impl Control {
     pub(super) async fn services(&self, filter: &ObjectFilter) -> Result<Vec<ServiceStatus>, ControlError> {

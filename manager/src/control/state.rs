@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use skep_backend::state::{Changed, Followed, ObjectId, StateChange};
+use skep_control::state::{Changed, Followed, ObjectId, StateChange};
 use skep_core::view::View;
 use skep_proto::model::{ConfigId, DocumentId, NetworkId, NodeId, SecretId, ServiceId};
 
@@ -18,9 +18,9 @@ pub fn follow(store: &Arc<Store>) -> Followed {
             Changes::All => Changed::All,
             Changes::Some(touched) => Changed::Some(touched.iter().flat_map(|t| objects(t, &seen, &state)).collect()),
         };
-        Some((StateChange { state: Arc::new(View(state.clone())), changed }, (state, watch)))
+        Some((StateChange { state: Arc::new(View::new(state.clone())), changed }, (state, watch)))
     });
-    Followed { state: Arc::new(View(state)), changes: changes.boxed() }
+    Followed { state: Arc::new(View::new(state)), changes: changes.boxed() }
 }
 
 fn objects(touched: &Touched, old: &State, new: &State) -> BTreeSet<ObjectId> {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use skep_backend::control::ControlError;
-use skep_backend::protection::Content;
+use skep_backend::repositories::Content;
 use skep_core::volumes::protection::{restored, schedule, targets};
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{STATE_REPOSITORY, SavedBackup, StateBackupRequest, StateBackups};
 use skep_proto::model::repository::Backup;

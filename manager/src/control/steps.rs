@@ -1,8 +1,8 @@
 //! Executes the steps of stacks.
 
-use skep_backend::control::ControlError;
-use skep_backend::stacks::{Action, Step};
 use skep_core::admission::steps::admit;
+use skep_core::stacks::{Action, Step};
+use skep_proto::ControlError;
 
 use super::{Control, from_proposal, latest, refusal};
 use crate::store::Outcome;

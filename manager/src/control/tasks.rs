@@ -2,9 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt};
-use skep_backend::control::{ControlError, TaskFilter, TaskView};
+use skep_backend::swarm::TaskView;
+use skep_control::TaskFilter;
 use skep_core::orchestrator::irreplaceable::why_kept;
 use skep_core::orchestrator::revision;
+use skep_proto::ControlError;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::{ContainerId, NodeId, ServiceId, Task, TaskId, TaskState};
 
@@ -59,7 +61,7 @@ impl Control {
     }
 }
 
-/// See [`skep_backend::ControlPlane::started_tasks`].
+/// See [`skep_control::ControlPlane::started_tasks`].
 pub(super) fn started_tasks(store: &Arc<Store>, service: ServiceId) -> BoxStream<'static, TaskView> {
     let (state, watch) = store.view_and_watch();
     let begin = (Some((state, Changes::All)), watch, BTreeSet::new());

@@ -3,8 +3,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_backend::control::ControlError;
 use skep_backend::usage::{EndpointUsage, NetworkUsage, ServiceUsage};
+use skep_proto::ControlError;
 use skep_proto::model::{ContainerId, NetworkId, Node, Service};
 
 use super::tasks::task_name;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::control::ControlError;
-use skep_backend::stack_storage::other_owners;
 use skep_core::orchestrator::departure;
+use skep_core::stack_storage::other_owners;
 use skep_core::volumes::moves::request::MoveError;
 use skep_core::volumes::protection::last_round;
 use skep_core::volumes::{choice, moves};
+use skep_proto::ControlError;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_rpc::volumes::volumes_server::{Volumes, VolumesServer};
@@ -98,7 +98,7 @@ impl Volumes for VolumeService {
 
     async fn owners(&self, request: Request<Names>) -> Result<Response<OwnersResponse>, Status> {
         let owners = other_owners(
-            &skep_core::view::View(self.0.parts.store.view()),
+            &skep_core::view::View::new(self.0.parts.store.view()),
             &request.get_ref().names,
             caller(&request)?,
         );

@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::control::{ControlError, ManagerStatus};
 use skep_identity::{Connector, Expect};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{NodeId, NodeRole};
@@ -28,6 +27,8 @@ use crate::raft::{Member, Raft, RaftError, quorum};
 use crate::store::{Change, Group, Outcome, Propose, Store};
 
 pub use service::MembershipService;
+use skep_backend::swarm::ManagerStatus;
+use skep_proto::ControlError;
 
 /// Metadata key of a refusal: the address of the leader.
 const LEADER: &str = "skep-leader";

@@ -1,4 +1,4 @@
-//! Runs [duties](skep_backend::duties) under the driver.
+//! Runs [duties](skep_control::duties) under the driver.
 //!
 //! A duty is planned when an object changes, when one of its runs ends, and when its next job is due. The plan starts
 //! a task for each job that is due, and cancels the tasks of jobs that are gone. All tasks end with the driver.
@@ -8,9 +8,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use skep_backend::ControlPlane;
-use skep_backend::duties::{Duty, Outcome, Runs};
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_control::duties::{Duty, Outcome, Runs};
 use skep_core::view::View;
 use skep_io::task::{erase, spawn};
 use skep_proto::model::{Clock, NodeId, Timestamp};
@@ -113,7 +112,7 @@ impl<D: Duty> Roster<D> {
             entry.update(now);
         }
         // This view is taken last, so that it has the writes of every run that counts as ended.
-        let state: Arc<dyn ClusterState> = Arc::new(View(Arc::new(self.store.view().at(now, now))));
+        let state = Arc::new(View::new(Arc::new(self.store.view().at(now, now))));
         let listed = Self::ask(|| self.duty.jobs(&state))?;
         self.jobs.retain(|job, entry| listed.contains(job) || (!D::CAN_CANCEL && entry.running.is_some()));
         let mut later = Vec::new();
@@ -196,11 +195,11 @@ mod tests {
         type Note = ();
         const NAME: &'static str = "chores";
 
-        fn jobs(&self, _: &Arc<dyn ClusterState>) -> BTreeSet<Self::Job> {
+        fn jobs(&self, _: &Arc<View>) -> BTreeSet<Self::Job> {
             self.listed.lock().clone()
         }
 
-        fn due_at(&self, _: &Arc<dyn ClusterState>, job: &Self::Job, runs: Runs<()>) -> Option<Timestamp> {
+        fn due_at(&self, _: &Arc<View>, job: &Self::Job, runs: Runs<()>) -> Option<Timestamp> {
             assert_ne!(*job, "defect");
             runs.done.is_none().then_some(runs.retry_at(RETRY))
         }

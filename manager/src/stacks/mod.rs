@@ -9,13 +9,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
-use skep_backend::ControlError;
-use skep_backend::control::Resolve;
-use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
-use skep_backend::state::ClusterState;
-use skep_core::stacks::{Executor, settle};
+use skep_control::stacks::PinImages;
+use skep_core::stacks::{Action, Executor, Failure, Resolve, StackPlan, StackPlanner, Step, settle};
 use skep_core::view::View;
 use skep_io::thread::Workers;
+use skep_proto::ControlError;
 use skep_proto::model::{Clock, Timestamp, document};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -158,7 +156,7 @@ impl Stacks {
         if now < survey.not_before && survey.not_before.since(now) <= MAX_DELAY {
             return vec![(Key::Survey(planner), survey.not_before)];
         }
-        let state: Arc<dyn ClusterState> = Arc::new(View(state));
+        let state = Arc::new(View::new(state));
         let fingerprints = isolate(|| self.shell.parts.planners[planner].fingerprints(&state));
         let Ok(fingerprints) = fingerprints.map_err(|defect| tracing::error!(defect, "stacks cannot be listed")) else {
             return Vec::new();
@@ -225,10 +223,10 @@ impl Turn {
     /// panics.
     async fn ask<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&dyn StackPlanner, &Arc<dyn ClusterState>, &str, Timestamp) -> T + Send + 'static,
+        call: impl FnOnce(&dyn StackPlanner, &Arc<View>, &str, Timestamp) -> T + Send + 'static,
     ) -> Option<T> {
         let _thread = self.shell.threads.acquire().await.expect("it is never closed");
-        let state: Arc<dyn ClusterState> = Arc::new(View(self.shell.store.view()));
+        let state = Arc::new(View::new(self.shell.store.view()));
         let planner = Arc::clone(&self.planner);
         let name = self.stack.clone();
         let now = self.now();

@@ -1,5 +1,5 @@
 use parking_lot::Mutex;
-use skep_backend::stacks::Draft;
+use skep_core::stacks::Draft;
 use skep_core::world::World;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, ServiceId, ServiceSpec};
@@ -16,26 +16,26 @@ fn put(resource: &str, of: &Document, text: &str) -> Action {
     Action { concerns: vec![of.id], ..step.into() }
 }
 
-fn lacking(state: &Arc<dyn ClusterState>, stack: &str, resource: &str) -> Vec<Arc<Document>> {
+fn lacking(state: &Arc<View>, stack: &str, resource: &str) -> Vec<Arc<Document>> {
     let mut wanted = state.documents(&format!("wanted/{stack}/"));
     wanted.retain(|document| state.document(&Document::path(resource, stack, document.name())).is_none());
     wanted
 }
 
 impl StackPlanner for Copies {
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
         let mut counts = BTreeMap::new();
         state.documents("wanted/").iter().for_each(|d| *counts.entry(d.namespace().to_owned()).or_default() += 1);
         counts
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, _: Timestamp) -> StackPlan {
+    fn plan(&self, state: &Arc<View>, stack: &str, _: Timestamp) -> StackPlan {
         assert_ne!(stack, "defect");
         let actions = lacking(state, stack, "done").iter().map(|wanted| put("done", wanted, "")).collect();
         StackPlan { actions, ..StackPlan::default() }
     }
 
-    fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], _: Timestamp) -> Vec<Action> {
+    fn report(&self, state: &Arc<View>, stack: &str, failures: &[Failure], _: Timestamp) -> Vec<Action> {
         let report = |wanted: &Arc<Document>| {
             let failure = failures.iter().find(|failure| failure.concerns(wanted.id))?;
             Some(put("failed", wanted, &failure.error.to_string()))

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::apply::{Base64, FileContent};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{Base64, FileContent};
+use skep_core::view::View;
 use skep_manifest::sources::{is_stand_in, read_again};
 use skep_manifest::stack::{DeclaredFile, Stack, StackService};
 use skep_proto::model::stack::wanted::sources::{Sources, Variables};
@@ -28,7 +28,7 @@ pub struct Amendment {
     pub warnings: Vec<String>,
 }
 
-pub(crate) fn of(state: &dyn ClusterState, stack: &str) -> Result<Amendment, StackError> {
+pub(crate) fn of(state: &View, stack: &str) -> Result<Amendment, StackError> {
     let history = crate::revisions::history(state, stack)?;
     let Some((last, present)) = history.last().zip(history.last_wanted()) else { return Ok(Amendment::default()) };
     let before = present.sources.as_deref().ok_or_else(|| needs_apply("the last release has not kept its files"))?;
@@ -180,7 +180,7 @@ mod tests {
             let mut stored = state.stack(&stack).unwrap();
             stored.variables.insert(name.into(), Confidential("true".into()));
             cluster.put(&path, stored.content());
-            of(&*cluster.state(), &stack).map(|amendment| amendment.request.is_some())
+            of(&cluster.state(), &stack).map(|amendment| amendment.request.is_some())
         };
         assert!(amended(false, "ROOT").unwrap() && amended(true, "A").unwrap());
         assert!(amended(true, "ROOT").unwrap_err().to_string().contains("privileged"));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::apply::{File, files};
-use skep_backend::release::with_network_names;
-use skep_backend::state::ClusterState;
+use skep_core::apply::{File, files};
+use skep_core::release::with_network_names;
+use skep_core::view::View;
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::spec::network::show_cluster;
 use skep_manifest::export::{Export, Exported, ExportedFile};
@@ -15,7 +15,7 @@ use skep_proto::model::FileKind;
 
 use crate::{ExportFormat, StackError, revisions};
 
-pub fn of(state: &dyn ClusterState, stack: &str, format: ExportFormat) -> Result<Exported, StackError> {
+pub fn of(state: &View, stack: &str, format: ExportFormat) -> Result<Exported, StackError> {
     let services = state.services().into_iter().filter(|found| found.spec.annotations.is_of(stack));
     let mut specs: Vec<_> = services.map(|found| with_network_names(&found.spec, state)).collect();
     if specs.is_empty() {
@@ -46,7 +46,7 @@ pub fn of(state: &dyn ClusterState, stack: &str, format: ExportFormat) -> Result
 }
 
 /// The secrets and configs of a stack; configs with their content.
-fn exported_files(state: &dyn ClusterState, stack: &str) -> BTreeMap<(FileKind, String), ExportedFile> {
+fn exported_files(state: &View, stack: &str) -> BTreeMap<(FileKind, String), ExportedFile> {
     let export = |file: File| {
         let key = file.annotations.labels.get(FILE_LABEL).cloned();
         let exported = ExportedFile {

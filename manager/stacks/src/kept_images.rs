@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use skep_backend::apply::Apply;
-use skep_backend::state::ClusterState;
+use skep_core::apply::Apply;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::plan::Refusal;
@@ -15,12 +15,12 @@ use skep_proto::reference::full_image;
 use crate::Request;
 
 /// The images of all revisions of all stacks. One that cannot be read cannot be returned to either.
-pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
+pub fn of_revisions(state: &View) -> BTreeSet<String> {
     with_stacks(state).into_keys().collect()
 }
 
 /// The same, each with one of its stacks.
-pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
+pub fn with_stacks(state: &View) -> BTreeMap<String, String> {
     let stacks = state.documents(&Kind::Release.prefix()).into_iter().map(|one| one.namespace().to_owned());
     stacks
         .into_iter()
@@ -36,7 +36,7 @@ pub fn of_stack(wanted: &Wanted) -> BTreeSet<String> {
 }
 
 /// Adds to the revision of an apply the digests that its services have afterwards.
-pub fn record(apply: &mut Apply, state: &dyn ClusterState) {
+pub fn record(apply: &mut Apply, state: &View) {
     let Some(revision) = &mut apply.revision else { return };
     let pinned = |spec: &ServiceSpec| spec.task.containers.iter().map(|own| own.image.clone()).collect::<Vec<_>>();
     let written: BTreeMap<_, _> = apply.changes.iter().filter_map(|one| Some((&one.name, one.service()?))).collect();
@@ -52,7 +52,7 @@ pub fn record(apply: &mut Apply, state: &dyn ClusterState) {
 }
 
 /// Refusals for the services of a rollback whose images neither a node nor a registry has.
-pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterState) -> Vec<Refusal> {
+pub async fn missing(backend: &Backend, request: &Request, state: &View) -> Vec<Refusal> {
     let mut searches = Vec::new();
     for spec in request.wanted.services.values() {
         let name = &spec.annotations.name;

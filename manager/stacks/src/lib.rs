@@ -41,7 +41,6 @@ mod transactions;
 mod unattended;
 pub mod unsettled;
 
-use skep_backend::ControlError;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
 
@@ -51,10 +50,11 @@ pub use limit::StackLimit;
 pub use messages::{Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
 pub use planner::Releases;
 pub use rollback::Rollback;
-pub use skep_backend::apply::Accepted;
+pub use skep_core::apply::Accepted;
 pub use skep_manifest::export::Exported;
 pub use skep_manifest::kube::known::StackContext;
 pub use skep_manifest::reader::is_stack_name;
+use skep_proto::ControlError;
 pub use skep_proto::model::stack::revision::Revision;
 pub use stacks::Stacks;
 pub use storage::backups::{empty_starts, empty_volumes};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::{Dialect, Service};
 
 /// The services of an applied Compose file that Compose's commands see, although their containers lack its labels.
-pub fn with_swarm_life_cycle(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
+pub fn with_swarm_life_cycle(state: &View, stack: &str) -> Vec<Arc<Service>> {
     let mut services = state.services();
     services.retain(|one| one.spec.annotations.is_of(stack) && one.spec.dialect() != Dialect::Kubernetes);
     let has_compose_life_cycle = services.iter().any(|one| one.spec.task.restarts_in_place);

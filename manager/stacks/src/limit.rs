@@ -12,9 +12,9 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::apply::{Change, Object};
-use skep_backend::ownership::{Claim, Copies, Owners};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{ApplyChange, Object};
+use skep_core::ownership::{Claim, Copies, Owners};
+use skep_core::view::View;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::labels::CONTAINER_NAME_LABEL;
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
@@ -58,7 +58,7 @@ impl StackLimit {
 
     /// Adds the previews that the patterns among its stacks stand for now. A pattern itself is the name of no stack.
     #[must_use]
-    pub fn with_previews(self, state: &dyn ClusterState) -> Self {
+    pub fn with_previews(self, state: &View) -> Self {
         let projects = self.stacks.iter().filter_map(|pattern| previews::project_of_pattern(pattern));
         let previews = projects.flat_map(|project| crate::previews::stacks(state, project));
         Self { stacks: self.stacks.iter().cloned().chain(previews).collect(), ..self }
@@ -71,7 +71,7 @@ impl StackLimit {
     }
 
     /// It has no rights while the stack's document cannot be read.
-    pub fn of_repository(stack: &str, state: &dyn ClusterState) -> Self {
+    pub fn of_repository(stack: &str, state: &View) -> Self {
         let approved = state.stack(stack).map(|stored| stored.rights).unwrap_or_default();
         Self { stacks: [stack.to_owned()].into(), approved: Some(approved) }
     }
@@ -90,7 +90,7 @@ impl StackLimit {
     }
 
     /// Whether the token may give an image this name: `STACK-…` or `STACK_…`, unless a service of another stack runs it.
-    pub fn owns_image(&self, name: &str, state: &dyn ClusterState) -> bool {
+    pub fn owns_image(&self, name: &str, state: &View) -> bool {
         // `shop-admin:1` is as much an image of the stack `shop-admin` as `shop-admin-web:1`.
         let repository = Parts::of(name).name;
         if self.allows(&Right::new(Kind::Image, repository)) {
@@ -114,11 +114,11 @@ impl StackLimit {
     }
 
     /// All of it is stored as a revision, to which an admin may return.
-    pub(crate) fn check_request(&self, request: &Request, state: &dyn ClusterState) -> Result<(), StackError> {
+    pub(crate) fn check_request(&self, request: &Request, state: &View) -> Result<(), StackError> {
         let wanted = &request.wanted;
         // Its prune would take the admin's Services and policies away.
         if self.has(&wanted.name)
-            && skep_backend::apply::applied_pods(state, wanted).values().any(|pods| pods.stack == wanted.name)
+            && skep_core::apply::applied_pods(state, wanted).values().any(|pods| pods.stack == wanted.name)
         {
             return Err(forbidden(&format!("the stack {}, which has an admin's Kubernetes manifests", wanted.name)));
         }
@@ -138,14 +138,9 @@ impl StackLimit {
     }
 
     /// They may have more than the request: what an admin has changed by hand is kept.
-    pub(crate) fn check_changes(
-        &self,
-        stack: &str,
-        changes: &[Change],
-        state: &dyn ClusterState,
-    ) -> Result<(), StackError> {
+    pub(crate) fn check_changes(&self, stack: &str, changes: &[ApplyChange], state: &View) -> Result<(), StackError> {
         let scope = Scope::new(self, stack, state);
-        let check = |Change { name, wanted, .. }: &Change| match wanted {
+        let check = |ApplyChange { name, wanted, .. }: &ApplyChange| match wanted {
             Object::Network(spec) => scope.network(name, spec),
             Object::File(kind, content) => scope.file_name(*kind, name).and(scope.own_labels(&content.labels)),
             Object::Service { spec, .. } => scope.service(spec),
@@ -169,7 +164,7 @@ struct Scope<'a> {
     /// The rights that a repository lacks so far.
     missing: RefCell<Rights>,
     stack: &'a str,
-    state: &'a dyn ClusterState,
+    state: &'a View,
     /// The other stacks whose names begin with this one's.
     longer: BTreeSet<String>,
     foreign_files: BTreeSet<(FileKind, String)>,
@@ -179,10 +174,10 @@ struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    fn new(limit: &'a StackLimit, stack: &'a str, state: &'a dyn ClusterState) -> Self {
+    fn new(limit: &'a StackLimit, stack: &'a str, state: &'a View) -> Self {
         let services = state.services();
         let networks = state.networks();
-        let files = skep_backend::apply::files(state);
+        let files = skep_core::apply::files(state);
         let other = |labels: &Labels| labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
         let of_services = services.iter().map(|service| &*service.spec.annotations.labels);
         let of_networks = networks.iter().map(|network| &network.spec.annotations);
@@ -481,7 +476,7 @@ mod tests {
         let cluster = Cluster::new();
         let request = cluster.request(&format!("services: {{a: {{{service}}}}}"));
         StackLimit::of_token([STACK.to_owned()])
-            .check_request(&request, &*cluster.state())
+            .check_request(&request, &cluster.state())
             .err()
             .map(|e| e.to_string())
             .unwrap_or_default()
@@ -507,7 +502,7 @@ mod tests {
             let text =
                 format!("{{services: {{a: {{image: x, volumes: ['v:/v']}}}}, volumes: {{v: {{name: '{name}'}}}}}}");
             let request = cluster.request(&text.replace('#', SLOT));
-            StackLimit::of_token([STACK.to_owned()]).check_request(&request, &*cluster.state()).is_ok()
+            StackLimit::of_token([STACK.to_owned()]).check_request(&request, &cluster.state()).is_ok()
         };
         let names = ["demo_data_#", "demo_#_data", "demo_2#_data", "demo_#7_data", "demo_{{.Node.Hostname}}"];
         assert_eq!(names.map(is_allowed), [true, false, false, false, false]);
@@ -519,12 +514,12 @@ mod tests {
         cluster.apply("services: {a: {image: 'shop-tools:1'}}");
         let limit = StackLimit::of_token(["shop".to_owned()]);
         assert_eq!(
-            ["shop-tools:1", "shop-tools:2", "shop:1"].map(|image| limit.owns_image(image, &*cluster.state())),
+            ["shop-tools:1", "shop-tools:2", "shop:1"].map(|image| limit.owns_image(image, &cluster.state())),
             [false, true, false]
         );
         cluster.change_service("demo_a", |own| {
             _ = own.spec.annotations.labels.insert(STACK_LABEL.into(), "shop-admin".into())
         });
-        assert!(!limit.owns_image("shop-admin:2", &*cluster.state()));
+        assert!(!limit.owns_image("shop-admin:2", &cluster.state()));
     }
 }

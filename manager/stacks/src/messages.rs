@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_backend::apply::{Accepted, Base64, DroppedHosts, FileContent};
+use skep_core::apply::{Accepted, Base64, DroppedHosts, FileContent};
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::plan::Report;
 use skep_docker_json::stack::WantedForm;

@@ -1,8 +1,8 @@
 //! Networks that Compose projects share: one from a plain `docker network create`, or one that two files declare.
 
 use skep_backend::EngineError;
-use skep_backend::apply::Remarks;
-use skep_backend::state::ClusterState;
+use skep_core::apply::Remarks;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::LocalNetwork;
@@ -13,7 +13,7 @@ use skep_proto::model::{Annotations, NetworkSpec};
 use skep_proto::text::listed;
 
 /// Uses a network of another stack that has the `name` of one of the files, as Compose does.
-pub fn share(wanted: &mut Wanted, remarks: &mut Remarks, state: &dyn ClusterState) {
+pub fn share(wanted: &mut Wanted, remarks: &mut Remarks, state: &View) {
     for network in state.networks() {
         let spec = &network.spec;
         let name = &network.spec.annotations.name;
@@ -35,7 +35,7 @@ pub async fn adopt(
     backend: &Backend,
     wanted: &Wanted,
     remarks: &mut Remarks,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Result<Vec<LocalNetwork>, EngineError> {
     let known = state.networks();
     let mut bridges = backend.engine.networks().await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::image_pins::{LocalImage, can_be_pinned, pin_of};
 use skep_proto::model::Service;
@@ -26,7 +26,7 @@ pub struct OpenImages {
 }
 
 impl OpenImages {
-    pub fn of(request: &Request, unpacked: &Unpacked, state: &dyn ClusterState) -> Self {
+    pub fn of(request: &Request, unpacked: &Unpacked, state: &View) -> Self {
         let is_unpinned = |name: &str| {
             let found = state.service_named(name);
             found
@@ -46,7 +46,7 @@ impl OpenImages {
     pub async fn pin(
         &self,
         backend: &Backend,
-        state: &dyn ClusterState,
+        state: &View,
         wanted: &mut Wanted,
         resolve: ResolveImage,
     ) -> Vec<String> {
@@ -118,7 +118,7 @@ impl OpenImages {
 fn earlier_pins(
     request: &Request,
     unpacked: &Unpacked,
-    state: &dyn ClusterState,
+    state: &View,
     local: &LocalImages,
 ) -> BTreeMap<(String, String), String> {
     let wanted = &request.wanted;
@@ -144,7 +144,7 @@ fn earlier_pins(
 }
 
 /// The service's present image, if it got that after `found` was tagged, and a silent node may have it under the tag.
-fn newer_pin(state: &dyn ClusterState, service: &Service, tag: &str, found: &LocalImage) -> Option<String> {
+fn newer_pin(state: &View, service: &Service, tag: &str, found: &LocalImage) -> Option<String> {
     let pinned = service.spec.task.images().find(|image| {
         image
             .split_once('@')
@@ -168,10 +168,10 @@ mod tests {
         cluster.apply(&format!("services: {{web: {{image: '{pinned}'}}}}"));
         let request = cluster.request("services: {web: {image: 'x:1'}, new: {image: 'x:1'}}");
         let local = |image: &str| LocalImages { images: [(image.to_owned(), ImageCopies::default())].into() };
-        assert!(earlier_pins(&request, &Unpacked::default(), &*cluster.state(), &local(&pinned)).is_empty());
+        assert!(earlier_pins(&request, &Unpacked::default(), &cluster.state(), &local(&pinned)).is_empty());
         cluster.remove_services();
-        assert!(earlier_pins(&request, &Unpacked::default(), &*cluster.state(), &local("x:1@sha256:b")).is_empty());
-        let found = earlier_pins(&request, &Unpacked::default(), &*cluster.state(), &local(&pinned));
+        assert!(earlier_pins(&request, &Unpacked::default(), &cluster.state(), &local("x:1@sha256:b")).is_empty());
+        let found = earlier_pins(&request, &Unpacked::default(), &cluster.state(), &local(&pinned));
         assert_eq!(found, BTreeMap::from([(("demo_web".to_owned(), full_image("x:1")), pinned)]));
     }
 
@@ -188,7 +188,7 @@ mod tests {
             (&own, 0, false, false),
         ] {
             let found = LocalImage { digest: digest.clone(), tagged_at: Timestamp(at), is_certain };
-            assert_eq!(newer_pin(&*cluster.state(), &service, "x:1", &found).is_some(), is_kept);
+            assert_eq!(newer_pin(&cluster.state(), &service, "x:1", &found).is_some(), is_kept);
         }
     }
 }

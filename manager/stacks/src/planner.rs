@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::control::Resolve;
-use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
-use skep_backend::state::ClusterState;
+use skep_core::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
+use skep_core::view::View;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
 
@@ -17,7 +16,7 @@ use crate::release::{StoredRelease, replaced, upkeep};
 pub struct Releases;
 
 impl StackPlanner for Releases {
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
         let kinds = [Kind::Release, Kind::ReleasePart];
         let mut sums = BTreeMap::<String, u64>::new();
         for document in kinds.iter().flat_map(|kind| state.documents(&kind.prefix())) {
@@ -33,10 +32,10 @@ impl StackPlanner for Releases {
         Duration::from_secs(3)
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan {
-        let (actions, recheck_at) = match state.plan_releases(stack, replaced::read, now) {
+    fn plan(&self, state: &Arc<View>, stack: &str, now: Timestamp) -> StackPlan {
+        let (actions, recheck_at) = match skep_core::release::plan(state, stack, replaced::read, now) {
             (_, None) => {
-                let (steps, next) = upkeep::plan(&**state, stack, now);
+                let (steps, next) = upkeep::plan(state, stack, now);
                 (steps.into_iter().map(Action::from).collect(), next)
             }
             of_open_releases => of_open_releases,
@@ -45,14 +44,14 @@ impl StackPlanner for Releases {
         StackPlan { actions, recheck_at, resolve: Resolve::Never }
     }
 
-    fn kept_images(&self, state: &dyn ClusterState) -> BTreeSet<String> {
+    fn kept_images(&self, state: &View) -> BTreeSet<String> {
         kept_images::of_revisions(state)
     }
 
-    fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action> {
+    fn report(&self, state: &Arc<View>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action> {
         let Some(failure) = failures.first() else { return Vec::new() };
         let why = failure.error.to_string();
-        let changing = StoredRelease::all(&**state, stack).into_iter().find(StoredRelease::is_changing);
-        changing.and_then(|one| one.give_up(&**state, &why, now)).into_iter().map(Action::from).collect()
+        let changing = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing);
+        changing.and_then(|one| one.give_up(state, &why, now)).into_iter().map(Action::from).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_manifest::kube::known::{Model, PresentPods, StackContext};
 use skep_proto::labels::{DOCUMENT_LABEL, IMAGE_LABEL};
 use skep_proto::model::kube::applied::AppliedPods;
@@ -14,13 +14,13 @@ use skep_proto::model::{ContainerSpec, Service};
 pub const INCLUSION_TIMEOUT: Duration = Duration::from_secs(30);
 pub const NOT_INCLUDED: &str = "it is being deleted, or one of its documents cannot be read: see `skep doctor`";
 
-pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
+pub fn context(state: &View, stack: &str) -> StackContext {
     let own = state.services().into_iter().filter(|service| service.spec.annotations.is_of(stack));
     let services = own.map(|one| (one.spec.annotations.name.clone(), present(state, &one))).collect();
-    StackContext { subnet: skep_backend::pod_network::subnet(state), has_host_relays: true, services }
+    StackContext { subnet: skep_core::pod_network::subnet(state), has_host_relays: true, services }
 }
 
-fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
+fn present(state: &View, service: &Service) -> PresentPods {
     let task = &service.spec.task;
     let first = task.networks.first().and_then(|first| state.network(first.target.parse().ok()?));
     // An export describes a service of kubectl by its spec alone.
@@ -37,7 +37,7 @@ fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
 }
 
 /// Whether nodes are sent the policies of the pods that were last applied to a namespace.
-pub fn is_included(state: &dyn ClusterState, name: &str) -> bool {
+pub fn is_included(state: &View, name: &str) -> bool {
     let record = state.document(&Namespace::path(name)).and_then(|record| record.read::<Namespace>().ok());
     let applied = state.document(&AppliedPods::path(name));
     record.zip(applied).is_some_and(|(record, applied)| record.applied == Some(applied.meta.version.0))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::image_pins::can_be_pinned;
 use skep_proto::model::container::RegistryAuth;
@@ -28,7 +28,7 @@ pub struct Due {
     is_required: bool,
 }
 
-pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
+pub fn due(request: &Request, state: &View) -> Vec<Due> {
     let mut all = Vec::new();
     for (name, pull) in &request.wanted.directives.pulls {
         let Some(spec) = request.wanted.services.get(name).cloned() else { continue };
@@ -58,7 +58,7 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
 }
 
 /// Since when the service has had the image, as far as its tasks show.
-pub fn first_use(state: &dyn ClusterState, service: &Service, image: &str) -> Timestamp {
+pub fn first_use(state: &View, service: &Service, image: &str) -> Timestamp {
     let tasks = state.tasks_of(service.id);
     let with_image = tasks.iter().filter(|task| task.spec.containers.iter().any(|container| container.image == image));
     with_image.map(|task| task.meta.created_at).min().unwrap_or(service.meta.updated_at)

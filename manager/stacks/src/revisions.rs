@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::apply::History;
-use skep_backend::release::Field;
-use skep_backend::release::as_configs::ShownConfig;
-use skep_backend::state::ClusterState;
+use skep_core::apply::History;
+use skep_core::release::Field;
+use skep_core::release::as_configs::ShownConfig;
+use skep_core::view::View;
 use skep_docker_json::stack::RevisionJson;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::stack::release::{Cause, Release};
@@ -28,7 +28,7 @@ pub struct Unpacked(BTreeMap<Vec<u8>, Revision>);
 
 impl Unpacked {
     /// Leaves out what cannot be read. [`Self::history`] reports that.
-    pub fn of(state: &dyn ClusterState, stack: &str) -> Self {
+    pub fn of(state: &View, stack: &str) -> Self {
         let mut revisions = BTreeMap::new();
         for bytes in StoredRelease::each(state, stack).flatten().filter_map(|one| one.unpack(Field::Specs)) {
             if let Ok(revision) = unpack(&bytes) {
@@ -40,18 +40,18 @@ impl Unpacked {
 
     /// # Errors
     /// Those of [`history`].
-    pub fn history(&self, state: &dyn ClusterState, stack: &str) -> Result<History, StackError> {
+    pub fn history(&self, state: &View, stack: &str) -> Result<History, StackError> {
         read_history(state, stack, self)
     }
 }
 
 /// # Errors
 /// For a damaged release. A plan without it would take its changes for manual ones.
-pub fn history(state: &dyn ClusterState, stack: &str) -> Result<History, StackError> {
+pub fn history(state: &View, stack: &str) -> Result<History, StackError> {
     read_history(state, stack, &Unpacked::default())
 }
 
-fn read_history(state: &dyn ClusterState, stack: &str, unpacked: &Unpacked) -> Result<History, StackError> {
+fn read_history(state: &View, stack: &str, unpacked: &Unpacked) -> Result<History, StackError> {
     let stored: Vec<StoredRelease> = StoredRelease::each(state, stack).collect::<Result<_, _>>()?;
     let mut history = History::default();
     for one in &stored {
@@ -73,7 +73,7 @@ fn read_history(state: &dyn ClusterState, stack: &str, unpacked: &Unpacked) -> R
 }
 
 /// The revisions that can be read, without their verdicts.
-pub fn readable(state: &dyn ClusterState, stack: &str) -> Vec<Revision> {
+pub fn readable(state: &View, stack: &str) -> Vec<Revision> {
     let packed = StoredRelease::each(state, stack).flatten().filter_map(|one| one.unpack(Field::Specs));
     packed.filter_map(|bytes| unpack(&bytes).ok()).collect()
 }
@@ -224,11 +224,11 @@ mod tests {
         let mut cluster = Cluster::new();
         cluster.apply("services: {web: {image: 'x:1'}}");
         cluster.store(&cluster.request("services: {web: {image: 'x:2'}}"));
-        let unpacked = Unpacked::of(&*cluster.state(), STACK);
+        let unpacked = Unpacked::of(&cluster.state(), STACK);
         assert_eq!(unpacked.0.len(), 2);
         cluster.settle();
         cluster.apply("services: {web: {image: 'x:3'}}");
-        let history = unpacked.history(&*cluster.state(), STACK).unwrap();
+        let history = unpacked.history(&cluster.state(), STACK).unwrap();
         assert_eq!(format!("{history:?}"), format!("{:?}", cluster.history()));
     }
 

@@ -1,6 +1,6 @@
 //! Composes the request that returns a stack to one of its revisions. Pure.
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::ServiceSpec;
 
 use crate::{Request, Revision, StackError, revisions};
@@ -15,7 +15,7 @@ pub struct Rollback {
 }
 
 /// A missing revision is [invalid](StackError::Invalid), so that a client can tell it from a manager without the route.
-pub(crate) fn request(state: &dyn ClusterState, stack: &str, rollback: Rollback) -> Result<Request, StackError> {
+pub(crate) fn request(state: &View, stack: &str, rollback: Rollback) -> Result<Request, StackError> {
     let revisions = revisions::history(state, stack)?.revisions;
     let Some(last) = revisions.last() else {
         return Err(StackError::Invalid(if present_specs(state, stack).is_empty() {
@@ -42,7 +42,7 @@ fn find<'a>(revisions: &'a [Revision], stack: &str, number: Option<u64>) -> Resu
     })
 }
 
-fn present_specs(state: &dyn ClusterState, stack: &str) -> Vec<ServiceSpec> {
+fn present_specs(state: &View, stack: &str) -> Vec<ServiceSpec> {
     let services = state.services();
     let own = services.iter().filter(|service| !service.pending_delete && service.spec.annotations.is_of(stack));
     own.map(|service| service.spec.clone()).collect()
@@ -54,7 +54,7 @@ mod tests {
     use crate::testing::{Cluster, STACK};
 
     fn source(cluster: &Cluster, revision: Option<u64>) -> String {
-        match request(&*cluster.state(), STACK, Rollback { revision, keep_secrets: false }) {
+        match request(&cluster.state(), STACK, Rollback { revision, keep_secrets: false }) {
             Ok(request) => request.source,
             Err(error) => error.to_string(),
         }

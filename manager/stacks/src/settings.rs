@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_core::view::View;
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents;
+use skep_proto::ControlError;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::Labels;
 use skep_proto::model::document::Kind;
@@ -51,7 +52,7 @@ pub struct Values {
     pub domain: String,
 }
 
-pub(crate) fn values(state: &dyn ClusterState, stack: &str) -> Result<Values, StackError> {
+pub(crate) fn values(state: &View, stack: &str) -> Result<Values, StackError> {
     let variables = state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)).collect();
     let domain = state.cluster().and_then(|cluster| Some(cluster.gateway.as_ref()?.domain.clone()));
     Ok(Values { variables, domain: domain.unwrap_or_default() })
@@ -62,7 +63,7 @@ pub(crate) fn values(state: &dyn ClusterState, stack: &str) -> Result<Values, St
 /// # Errors
 /// When the stack's document or its history cannot be read.
 pub fn variables(
-    state: &dyn ClusterState,
+    state: &View,
     stack: &str,
 ) -> Result<skep_proto::model::stack::wanted::sources::Variables, StackError> {
     let history = crate::revisions::history(state, stack)?;
@@ -74,7 +75,7 @@ pub fn variables(
 
 /// # Errors
 /// When the stack's document cannot be read.
-pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackError> {
+pub fn show(state: &View, stack: &str) -> Result<Settings, StackError> {
     let stored = state.stack(stack).map_err(|error| StackError::Invalid(error.to_string()))?;
     Ok(Settings { variables: stored.variables.into_keys().collect(), rights: stored.rights })
 }
@@ -138,7 +139,7 @@ pub async fn end_with_last_revision(control: &dyn Documents, labels: &Labels) ->
     let Some(stack) = labels.get(STACK_LABEL) else { return Ok(()) };
     let state = control.current_state().await?;
     let remains = state.services().iter().any(|one| !one.pending_delete && one.spec.annotations.is_of(stack))
-        || skep_backend::release::has_history(&*state, stack);
+        || skep_core::release::has_history(&state, stack);
     if remains { Ok(()) } else { end(control, stack).await.map(drop) }
 }
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, ControlPlane, Documents};
+use skep_control::state::Followed;
+use skep_control::{ControlPlane, Documents};
+use skep_core::view::View;
 use skep_io::thread::Workers;
 use skep_manifest::export::Exported;
 use skep_manifest::kube::known::StackContext;
 use skep_operations::{Backend, Surveys};
+use skep_proto::ControlError;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::NodeId;
 use skep_proto::model::stack;
@@ -88,14 +90,14 @@ impl Stacks {
         number: Option<u64>,
         wait: Duration,
     ) -> Result<Option<Progress>, StackError> {
-        let mut progress = release::progress(&*self.documents.current_state().await?, stack, number);
+        let mut progress = release::progress(&self.documents.current_state().await?, stack, number);
         let Followed { state, changes } = self.documents.follow();
         let states = stream::iter([state]).chain(changes.map(|change| change.state));
         let mut states = std::pin::pin!(states.take_until(tokio::time::sleep(wait)));
         while let Some(open) = progress.as_ref().filter(|progress| !progress.has_ended)
             && let Some(state) = states.next().await
         {
-            progress = release::progress(&*state, stack, Some(open.apply));
+            progress = release::progress(&state, stack, Some(open.apply));
         }
         Ok(progress)
     }
@@ -103,7 +105,7 @@ impl Stacks {
     /// The releases that are kept, oldest first.
     pub async fn releases(&self, stack: &str) -> Result<Vec<Release>, StackError> {
         let state = self.documents.current_state().await?;
-        Ok(StoredRelease::all(&*state, stack).into_iter().map(|one| one.release).collect())
+        Ok(StoredRelease::all(&state, stack).into_iter().map(|one| one.release).collect())
     }
 
     /// The state of a release and of its services.
@@ -114,7 +116,7 @@ impl Stacks {
             let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
             let one = StoredRelease::read(state, state.document(&Release::path(&stack, number)).ok_or_else(missing)?)?;
             let one = Some(one).filter(|one| !one.release.is_unjudged).ok_or_else(missing)?;
-            Ok(state.release_status(&one, now))
+            Ok(skep_core::release::status::of_release(state, &one, now))
         });
         let mut status = read.await?;
         match (&status.state, self.surveys.as_deref(), &*self.documents.state()) {
@@ -132,7 +134,7 @@ impl Stacks {
     /// Stops the apply or the undo that is being written. Once this returns, it changes nothing more.
     pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
         loop {
-            let steps = release::cancel(&*self.documents.current_state().await?, stack);
+            let steps = release::cancel(&self.documents.current_state().await?, stack);
             if steps.is_empty() {
                 return Ok(());
             }
@@ -151,7 +153,7 @@ impl Stacks {
 
     /// What the cluster adds to the stack's Compose files.
     pub async fn values(&self, stack: &str) -> Result<crate::settings::Values, StackError> {
-        crate::settings::values(&*self.documents.current_state().await?, stack)
+        crate::settings::values(&self.documents.current_state().await?, stack)
     }
 
     /// The apply that gives the stack's services its stored variables.
@@ -190,10 +192,10 @@ impl Stacks {
     /// Runs `work` on the current state and on a thread of its own: large stacks take seconds.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&dyn ClusterState) -> Result<T, StackError> + Send + 'static,
+        work: impl FnOnce(&View) -> Result<T, StackError> + Send + 'static,
     ) -> Result<T, StackError> {
         let state = self.documents.current_state().await?;
-        self.workers.run(move || work(&*state)).await.map_err(internal)?
+        self.workers.run(move || work(&state)).await.map_err(internal)?
     }
 }
 

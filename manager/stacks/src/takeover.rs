@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use skep_backend::ControlError;
-use skep_backend::apply::Takeover;
-use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
-use skep_backend::release::Earlier;
-use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
+use skep_control::duties::{AT_ONCE, Duty, Outcome, Runs};
+use skep_core::apply::Takeover;
+use skep_core::release::Earlier;
+use skep_core::stacks::Step;
+use skep_core::view::View;
 use skep_operations::{Backend, Surveys};
+use skep_proto::ControlError;
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::survey::{FoundContainer, StorageOrder, SurveyQuery};
@@ -65,13 +65,13 @@ impl Duty for Takeovers {
     const PLAN_INTERVAL: Duration = REPEAT;
     const CAN_CANCEL: bool = false;
 
-    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<String> {
+    fn jobs(&self, state: &Arc<View>) -> BTreeSet<String> {
         let releases = state.documents(&Kind::Release.prefix());
         releases.iter().filter(|one| is_recent(one, state.now())).map(|one| one.namespace().to_owned()).collect()
     }
 
-    fn due_at(&self, state: &Arc<dyn ClusterState>, stack: &String, runs: Runs<()>) -> Option<Timestamp> {
-        next_round(&**state, stack, state.now(), runs)
+    fn due_at(&self, state: &Arc<View>, stack: &String, runs: Runs<()>) -> Option<Timestamp> {
+        next_round(state, stack, state.now(), runs)
     }
 
     async fn run(self: Arc<Self>, stack: String, _: Runs<()>) -> Outcome<()> {
@@ -94,7 +94,7 @@ pub struct Order {
 /// The start of a container, for which the undo of a stack waits.
 pub struct AwaitedStart {
     pub stack: String,
-    /// The [key](skep_backend::release::Replaced::key) of the container.
+    /// The [key](skep_core::release::Replaced::key) of the container.
     pub key: String,
 }
 
@@ -111,9 +111,9 @@ async fn send(backend: &Backend, stack: &str) -> Result<(), ControlError> {
     };
     let state = control.current_state().await?;
     for AwaitedStart { stack, key } in
-        join_all(due(&*state, stack, state.now()).into_iter().map(send)).await.into_iter().flatten()
+        join_all(due(&state, stack, state.now()).into_iter().map(send)).await.into_iter().flatten()
     {
-        if let Some(step) = started(&*control.current_state().await?, &stack, key) {
+        if let Some(step) = started(&control.current_state().await?, &stack, key) {
             control.transact(vec![step]).await?;
         }
     }
@@ -121,7 +121,7 @@ async fn send(backend: &Backend, stack: &str) -> Result<(), ControlError> {
 }
 
 /// When the nodes get the next orders for a stack.
-pub fn next_round(state: &dyn ClusterState, stack: &str, now: Timestamp, runs: Runs<()>) -> Option<Timestamp> {
+pub fn next_round(state: &View, stack: &str, now: Timestamp, runs: Runs<()>) -> Option<Timestamp> {
     let releases = recent(state, stack, now);
     let times = releases.iter().filter_map(|one| {
         let at = orders_begin(state, one)?;
@@ -133,12 +133,12 @@ pub fn next_round(state: &dyn ClusterState, stack: &str, now: Timestamp, runs: R
 }
 
 /// The orders for a stack whose time has come.
-pub fn due(state: &dyn ClusterState, stack: &str, now: Timestamp) -> Vec<Order> {
+pub fn due(state: &View, stack: &str, now: Timestamp) -> Vec<Order> {
     let releases = recent(state, stack, now);
     releases.iter().filter(|one| orders_begin(state, one).is_some_and(|at| at <= now)).flat_map(orders).collect()
 }
 
-fn recent(state: &dyn ClusterState, stack: &str, now: Timestamp) -> Vec<StoredRelease> {
+fn recent(state: &View, stack: &str, now: Timestamp) -> Vec<StoredRelease> {
     let documents = state.documents(&Kind::Release.path(stack, "")).into_iter();
     documents.filter(|one| is_recent(one, now)).filter_map(|one| StoredRelease::read(state, one).ok()).collect()
 }
@@ -148,7 +148,7 @@ fn is_recent(release: &Document, now: Timestamp) -> bool {
 }
 
 /// The time from which the [`orders`] of a release are sent.
-fn orders_begin(state: &dyn ClusterState, one: &StoredRelease) -> Option<Timestamp> {
+fn orders_begin(state: &View, one: &StoredRelease) -> Option<Timestamp> {
     if one.release.state == State::Running {
         return one.release.written.map(|written| written.at.after(STOP_AGAIN));
     }
@@ -174,14 +174,14 @@ fn orders(one: &StoredRelease) -> Vec<Order> {
 }
 
 /// Whether the containers of Compose can start again, because the tasks that replaced them have ended.
-fn can_hand_back(state: &dyn ClusterState, one: &StoredRelease) -> bool {
+fn can_hand_back(state: &View, one: &StoredRelease) -> bool {
     let Some(undo) = one.undo().filter(|undo| one.is_changing() && !undo.restarted.is_empty()) else { return false };
     let services = [state.services(), state.services_being_removed()].concat();
     !services.iter().any(|service| undo.removed.contains(&service.spec.annotations.name))
 }
 
 /// Records in the undo of the stack that a container runs again.
-pub fn started(state: &dyn ClusterState, stack: &str, key: String) -> Option<Step> {
+pub fn started(state: &View, stack: &str, key: String) -> Option<Step> {
     let one = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing)?;
     let State::Undoing(mut failure) = one.release.state.clone() else { return None };
     failure.undo.done.insert(key);

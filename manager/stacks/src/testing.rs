@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::ControlError;
-use skep_backend::apply::{History, Remarks, Takeover};
-use skep_backend::stacks::{Action, Draft, StackPlanner, Step};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{History, Remarks, Takeover};
+use skep_core::stacks::{Action, Draft, StackPlanner, Step};
+use skep_core::view::View;
 use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
+use skep_proto::ControlError;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Service, TaskState};
@@ -44,7 +44,7 @@ impl Cluster {
         Self::of(self.world.under_new_leader())
     }
 
-    pub fn state(&self) -> Arc<dyn ClusterState> {
+    pub fn state(&self) -> Arc<View> {
         self.world.cluster_state()
     }
 
@@ -95,23 +95,23 @@ impl Cluster {
     }
 
     pub fn history(&self) -> History {
-        crate::revisions::history(&*self.state(), self.stack).unwrap()
+        crate::revisions::history(&self.state(), self.stack).unwrap()
     }
 
     pub fn decide(&mut self, request: &Request) -> Decision {
         let state = self.state();
         let takeover = std::mem::take(&mut self.takeover);
-        plan(request, Remarks { takeover, ..Remarks::default() }, &Default::default(), &*state).unwrap()
+        plan(request, Remarks { takeover, ..Remarks::default() }, &Default::default(), &state).unwrap()
     }
 
     /// An apply that is decided, and not written yet.
     pub fn prepare(&mut self, text: &str) -> Transactions {
-        Transactions::of(self.decide(&self.request(text)).apply.unwrap(), &*self.state())
+        Transactions::of(self.decide(&self.request(text)).apply.unwrap(), &self.state())
     }
 
     /// Writes the next transaction, with at most `limit` changes. Returns whether it was the last one.
     pub fn write(&mut self, apply: &mut Transactions, limit: usize) -> Result<bool, StackError> {
-        let next = apply.next(&*self.state(), limit)?;
+        let next = apply.next(&self.state(), limit)?;
         self.execute(Step::Together(next.steps.clone()).into())?;
         apply.note(&next);
         Ok(next.pending == 0)
@@ -120,10 +120,10 @@ impl Cluster {
     /// Writes an apply, before the leader has seen any of it.
     pub fn store(&mut self, request: &Request) -> Answer {
         let Decision { answer, apply } = self.decide(request);
-        let Some(mut apply) = apply.map(|apply| Transactions::of(apply, &*self.state())) else { return answer };
+        let Some(mut apply) = apply.map(|apply| Transactions::of(apply, &self.state())) else { return answer };
         while !self.write(&mut apply, usize::MAX).unwrap() {}
         for change in apply.unneeded {
-            change.step(&*self.state()).unwrap().into_iter().for_each(|step| self.execute(step.into()).unwrap());
+            change.step(&self.state()).unwrap().into_iter().for_each(|step| self.execute(step.into()).unwrap());
         }
         answer
     }
@@ -152,13 +152,13 @@ impl Cluster {
     /// Does what `skep stack rollback` does.
     pub fn roll_back(&mut self, number: Option<u64>) -> Answer {
         let rollback = Rollback { revision: number, keep_secrets: false };
-        let request = crate::rollback::request(&*self.state(), self.stack, rollback).unwrap();
+        let request = crate::rollback::request(&self.state(), self.stack, rollback).unwrap();
         self.run(Request { how: How { force: false, prune: Prune::Owned }, ..request })
     }
 
     /// Of the last apply.
     pub fn failures(&self) -> Vec<String> {
-        crate::release::progress(&*self.state(), STACK, None).unwrap().failures
+        crate::release::progress(&self.state(), STACK, None).unwrap().failures
     }
 
     pub fn plan(&self) -> Vec<Action> {
@@ -173,7 +173,7 @@ impl Cluster {
     pub fn settle(&mut self) {
         self.pass(0);
         for _ in 0..5 {
-            if StoredRelease::all(&*self.state(), self.stack).iter().any(|one| one.release.state.is_open()) {
+            if StoredRelease::all(&self.state(), self.stack).iter().any(|one| one.release.state.is_open()) {
                 self.pass(6);
             }
         }

@@ -5,7 +5,7 @@ mod one_offs;
 mod variables;
 
 use serde_json::json;
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::document::Kind;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
@@ -58,7 +58,7 @@ fn an_apply_is_one_entry_of_the_log() {
 fn of_two_applies_that_were_decided_together_one_is_written() {
     let mut cluster = Cluster::new();
     let mut applies = ["x:1", "x:2"].map(|image| cluster.prepare(&file(&["a"], image, "one")));
-    let late = applies[1].next(&*cluster.state(), usize::MAX).unwrap();
+    let late = applies[1].next(&cluster.state(), usize::MAX).unwrap();
     assert!(cluster.write(&mut applies[0], usize::MAX).unwrap());
     assert!(cluster.execute(Step::Together(late.steps).into()).is_err());
     assert!(cluster.write(&mut applies[1], usize::MAX).is_err());
@@ -68,7 +68,7 @@ fn of_two_applies_that_were_decided_together_one_is_written() {
 #[test]
 fn a_release_has_the_number_of_its_revision() {
     let numbers = |cluster: &Cluster| {
-        let all = StoredRelease::all(&*cluster.state(), STACK).into_iter();
+        let all = StoredRelease::all(&cluster.state(), STACK).into_iter();
         all.map(|one| (one.release.number, one.release.revision)).collect::<Vec<_>>()
     };
     let mut cluster = Cluster::new();
@@ -78,7 +78,7 @@ fn a_release_has_the_number_of_its_revision() {
     cluster.roll_back(None);
     assert_eq!(numbers(&cluster), [(1, 1), (2, 2), (3, 3)]);
     cluster.remove_services();
-    for config in skep_backend::release::as_configs::ShownConfig::all(&*cluster.state(), None) {
+    for config in skep_core::release::as_configs::ShownConfig::all(&cluster.state(), None) {
         cluster.execute(config.removal().into()).unwrap();
     }
     cluster.apply("services: {b: {image: x}}");
@@ -168,10 +168,10 @@ fn an_apply_that_is_larger_than_an_entry_of_the_log_takes_several() {
     let mut request =
         cluster.request(&format!("services: {{a: {{image: x, configs: [c0, c1, c2, c3]}}}}\nconfigs: {{{configs}}}"));
     request.contents.iter_mut().flatten().for_each(|content| content.data.0.resize(900 << 10, b'x'));
-    let mut apply = crate::transactions::Transactions::of(cluster.decide(&request).apply.unwrap(), &*cluster.state());
+    let mut apply = crate::transactions::Transactions::of(cluster.decide(&request).apply.unwrap(), &cluster.state());
     assert!(!cluster.write(&mut apply, usize::MAX).unwrap());
     cluster.pass(59);
-    assert!(release::is_changing(&*cluster.state(), STACK) && cluster.services().is_empty());
+    assert!(release::is_changing(&cluster.state(), STACK) && cluster.services().is_empty());
     assert!(cluster.write(&mut apply, usize::MAX).unwrap());
     cluster.settle();
     assert_eq!(cluster.history().revisions[0].status(), "applied");
@@ -203,7 +203,7 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
     let early = cluster.request(&file(&["a"], "x:1", "one"));
     cluster.apply(&file(&["b"], "x:1", "one"));
     assert!(matches!(
-        plan(&early, Default::default(), &Default::default(), &*cluster.state()),
+        plan(&early, Default::default(), &Default::default(), &cluster.state()),
         Err(StackError::Conflict(_))
     ));
 }
@@ -288,8 +288,8 @@ fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
             (&bad, ["demo_a x:2", "demo_b x:2", "demo_new x:2"]),
         ] {
             let mut cluster = running.under_new_leader();
-            cluster.execute(Step::Together(release::cancel(&*cluster.state(), STACK)).into()).unwrap();
-            assert!(apply.next(&*cluster.state(), 1).is_err() && cluster.failures() == [crate::CANCELLED]);
+            cluster.execute(Step::Together(release::cancel(&cluster.state(), STACK)).into()).unwrap();
+            assert!(apply.next(&cluster.state(), 1).is_err() && cluster.failures() == [crate::CANCELLED]);
             cluster.settle();
             assert_eq!(cluster.apply(text).plan.drift, []);
             assert_eq!(images(&cluster), expected);
@@ -350,7 +350,7 @@ fn a_limited_token_sets_the_labels_that_the_table_allows() {
             .values_mut()
             .for_each(|spec| _ = spec.annotations.labels.insert(key.into(), value.into()));
         let limit = crate::StackLimit::of_token([STACK.to_owned()]);
-        limit.check_request(&request, &*cluster.state()).map_err(|error| error.to_string())
+        limit.check_request(&request, &cluster.state()).map_err(|error| error.to_string())
     };
     for (key, value) in [("skep.route.old", "b.test"), ("skep.backup.dump", "x"), ("team", "a")] {
         assert_eq!(check(key, value), Ok(()));
@@ -385,10 +385,11 @@ fn the_plan_and_the_store_agree_on_whether_tasks_are_replaced() {
         cluster.apply(&file(before));
         let request = cluster.request(&file(after));
         let version = cluster.service("demo_web").spec_version;
-        let decision = cluster.state().decide_apply(&request.proposal(), cluster.history(), Default::default());
+        let decision =
+            skep_core::apply::decide(&request.proposal(), cluster.history(), Default::default(), &cluster.state());
         let steps = decision.unwrap().plan.steps;
         let is_planned = steps.iter().any(|step| {
-            matches!(step, skep_proto::model::stack::plan::Step::ChangeService { replaces_tasks: true, .. })
+            matches!(step, skep_proto::model::stack::plan::PlanStep::ChangeService { replaces_tasks: true, .. })
         });
         cluster.run(request);
         let is_stored = cluster.service("demo_web").spec_version != version;

@@ -7,12 +7,14 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use skep_backend::apply::{Apply, Change, NewRelease, Object};
-use skep_backend::release::{Field, as_configs};
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_control::state::Followed;
+use skep_core::apply::{Apply, ApplyChange, NewRelease, Object};
+use skep_core::release::{Field, as_configs};
+use skep_core::stacks::{Draft, Step};
+use skep_core::view::View;
 use skep_io::thread::Workers;
+use skep_proto::ControlError;
 use skep_proto::model::document::Stored;
 use skep_proto::model::stack::packed::Specs;
 use skep_proto::model::stack::release::{Release, State};
@@ -38,11 +40,11 @@ pub struct Transactions {
     seen: Beginnings,
     /// The stack has no revision, so its releases are those of a stack that was removed.
     is_first: bool,
-    changes: Vec<Change>,
+    changes: Vec<ApplyChange>,
     /// How many of them are written; `None` before the first transaction.
     written: Option<usize>,
     /// Secrets and configs that only displaced revisions needed. Another stack may use one, which then stays.
-    pub unneeded: Vec<Change>,
+    pub unneeded: Vec<ApplyChange>,
 }
 
 pub struct Transaction {
@@ -69,7 +71,7 @@ struct InDoubt {
 }
 
 impl Transactions {
-    pub fn of(Apply { release, revision, displaced, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
+    pub fn of(Apply { release, revision, displaced, changes, unneeded }: Apply, state: &View) -> Self {
         let NewRelease { stack, mut release, replaced, seen, is_first } = release;
         let mut all = Vec::new();
         if let Some(revision) = revision {
@@ -87,7 +89,7 @@ impl Transactions {
         // Last, because the next plan needs all revisions since the good one if this apply stays incomplete.
         let displaced = displaced.iter().filter_map(|number| StoredRelease::numbered(state, &stack, *number));
         let displaced = displaced.filter(|one| one.release.specs.is_some());
-        all.extend(displaced.map(|one| Change::new(&*one.document.path, Object::NoDocument)));
+        all.extend(displaced.map(|one| ApplyChange::new(&*one.document.path, Object::NoDocument)));
         Self { stack, release, seen, is_first, changes: all, written: None, unneeded }
     }
 
@@ -113,7 +115,7 @@ impl Transactions {
             }
         }
         for change in &this.unneeded {
-            if let Ok(Some(step)) = change.step(&*documents.state())
+            if let Ok(Some(step)) = change.step(&documents.state())
                 && let Err(error) = documents.transact(vec![step]).await
             {
                 tracing::debug!(stack = this.stack, %error, "{} has failed", change.describe());
@@ -124,7 +126,7 @@ impl Transactions {
 
     async fn write_next(this: &Arc<Self>, to: &dyn Documents, workers: Workers) -> Result<Reached, StackError> {
         let mut in_doubt: Vec<InDoubt> = Vec::new();
-        let release = |state: &dyn ClusterState| StoredRelease::numbered(state, &this.stack, this.release.number);
+        let release = |state: &View| StoredRelease::numbered(state, &this.stack, this.release.number);
         let is_lost = |error: &ControlError| {
             this.written.is_some() && matches!(error, ControlError::NoLeader | ControlError::Timeout)
         };
@@ -133,7 +135,7 @@ impl Transactions {
                 Err(error) if is_lost(&error) => continue,
                 state => state?,
             };
-            let own = release(&*state).map(|own| (own.document.meta.version, own.release.pending));
+            let own = release(&state).map(|own| (own.document.meta.version, own.release.pending));
             let (version, present) = own.unwrap_or_default();
             if let Some(done) = in_doubt.iter().find(|one| one.before < version && one.pending == present) {
                 return Ok(done.reached);
@@ -141,7 +143,7 @@ impl Transactions {
             // A smaller transaction meets fewer changes of others.
             let limit = (MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1);
             let own = Arc::clone(this);
-            let next = workers.run(move || own.next(&*state, limit)).await.map_err(internal)?;
+            let next = workers.run(move || own.next(&state, limit)).await.map_err(internal)?;
             let Transaction { steps, written, pending } = next?;
             let reached = Reached { written, is_last: pending == 0 };
             match to.transact(steps).await {
@@ -157,7 +159,7 @@ impl Transactions {
     }
 
     /// The next transaction, with at most `limit` changes. Pure.
-    pub fn next(&self, state: &dyn ClusterState, limit: usize) -> Result<Transaction, StackError> {
+    pub fn next(&self, state: &View, limit: usize) -> Result<Transaction, StackError> {
         // First, because the changes of another apply would be reported as those of a client.
         if self.written.is_none() {
             self.check_order(state)?;
@@ -189,7 +191,7 @@ impl Transactions {
 
     /// Creates the release. It also writes the open releases and the last one as they are, so that the transaction is
     /// refused if another apply or an undo begins first.
-    fn begin(&self, mut release: Release, state: &dyn ClusterState) -> Vec<Step> {
+    fn begin(&self, mut release: Release, state: &View) -> Vec<Step> {
         let all: Vec<_> = StoredRelease::each(state, &self.stack).flatten().collect();
         let mut steps = Vec::new();
         let last = all.last().map(|last| last.release.number);
@@ -211,7 +213,7 @@ impl Transactions {
     }
 
     /// Refuses the apply if another one or an undo has begun since it was decided.
-    fn check_order(&self, state: &dyn ClusterState) -> Result<(), StackError> {
+    fn check_order(&self, state: &View) -> Result<(), StackError> {
         let begun = release::beginnings(&StoredRelease::all(state, &self.stack));
         if release::is_changing(state, &self.stack) || !begun.is_subset(&self.seen) {
             return Err(StackError::Conflict(self.stack.clone()));
@@ -219,18 +221,18 @@ impl Transactions {
         Ok(())
     }
 
-    fn go_on(&self, pending: usize, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
+    fn go_on(&self, pending: usize, state: &View) -> Result<Vec<Step>, StackError> {
         let own = self.unfinished(state).ok_or_else(|| self.failure("its release has ended"))?;
         let mut services = self.changes[..self.written.unwrap_or(0)].iter().filter(|one| one.service().is_some());
         // `docker stack rm` is at work.
-        if let Some(Change { name, .. }) = services.find(|one| state.service_named(&one.name).is_none()) {
+        if let Some(ApplyChange { name, .. }) = services.find(|one| state.service_named(&one.name).is_none()) {
             return Err(self.failure(&format!("the service {name} was removed during the apply, which stopped there")));
         }
         Ok(vec![own.with(Release { pending, ..own.release.clone() })])
     }
 
     /// Its release, unless a client has cancelled it or the leader has given it up.
-    fn unfinished(&self, state: &dyn ClusterState) -> Option<StoredRelease> {
+    fn unfinished(&self, state: &View) -> Option<StoredRelease> {
         let one = StoredRelease::numbered(state, &self.stack, self.release.number)?;
         let is_own = one.release.pending == (self.changes.len() - self.written?).max(1);
         (is_own && one.release.state == State::Running).then_some(one)
@@ -244,7 +246,7 @@ impl Transactions {
     /// If this fails too, the leader ends the release after a while.
     async fn give_up(&self, documents: &dyn Documents, why: &str) -> Result<u64, StackError> {
         let state = documents.current_state().await?;
-        if let Some(own) = self.unfinished(&*state) {
+        if let Some(own) = self.unfinished(&state) {
             documents.transact(vec![own.incomplete(why, state.now())]).await?;
         }
         Ok(self.release.number)
@@ -257,7 +259,7 @@ impl Transactions {
 }
 
 /// More than the bytes of a change in the log. A stored service has its previous spec too.
-fn size(change: &Change, state: &dyn ClusterState) -> usize {
+fn size(change: &ApplyChange, state: &View) -> usize {
     let of_spec = |spec: &ServiceSpec| encode(spec).len();
     let present = || {
         let service = state.service_named(&change.name)?;
@@ -276,11 +278,11 @@ fn size(change: &Change, state: &dyn ClusterState) -> usize {
 }
 
 /// Waits until nodes are sent the policies of a namespace. Any other change is in force at once.
-async fn until_included(change: &Change, documents: &dyn Documents) -> Result<(), String> {
+async fn until_included(change: &ApplyChange, documents: &dyn Documents) -> Result<(), String> {
     let Object::Namespace(_) = change.wanted else { return Ok(()) };
     let Followed { mut state, changes } = documents.follow();
     let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(pods::INCLUSION_TIMEOUT)));
-    while !pods::is_included(&*state, &change.name) {
+    while !pods::is_included(&state, &change.name) {
         state = changes.next().await.ok_or_else(|| format!("{}: {}", change.describe(), pods::NOT_INCLUDED))?.state;
     }
     Ok(())
@@ -304,11 +306,11 @@ mod tests {
 
     #[async_trait]
     impl Documents for Failover {
-        fn state(&self) -> Arc<dyn ClusterState> {
+        fn state(&self) -> Arc<View> {
             self.cluster.lock().0.state()
         }
 
-        async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
+        async fn current_state(&self) -> Result<Arc<View>, ControlError> {
             Ok(self.state())
         }
 
@@ -344,7 +346,7 @@ mod tests {
                 format!("services: {{a: {{image: x, configs: [{}]}}}}\nconfigs: {{{configs}}}", names.join(", "));
             let mut request = cluster.request(&text);
             request.contents.iter_mut().flatten().for_each(|content| content.data.0.resize(900 << 10, b'x'));
-            let apply = Transactions::of(cluster.decide(&request).apply.unwrap(), &*cluster.state());
+            let apply = Transactions::of(cluster.decide(&request).apply.unwrap(), &cluster.state());
             let documents = Arc::new(Failover { cluster: Mutex::new((cluster, 0)), takes_effect });
             assert_eq!(apply.run(documents.clone(), Workers::INLINE).await.unwrap(), 1);
             let (cluster, count) = &*documents.cluster.lock();

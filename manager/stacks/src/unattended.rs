@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::model::follow::Cause;
 use skep_proto::model::sent_files;
@@ -64,7 +64,7 @@ impl Shortfall {
     }
 
     /// Looks for the images that services do not run yet, and for those of earlier builds.
-    pub async fn find_images(&mut self, backend: Option<&Backend>, request: &Request, state: &dyn ClusterState) {
+    pub async fn find_images(&mut self, backend: Option<&Backend>, request: &Request, state: &View) {
         let (Some(backend), true) = (backend, self.is_unattended) else { return };
         let mut searches = Vec::new();
         for (name, spec) in &request.wanted.services {
@@ -137,7 +137,7 @@ mod tests {
         let outcome = |unattended| {
             let request = Request { unattended, ..cluster.request("services: {a: {image: x}}") };
             let Decision { mut answer, .. } =
-                plan(&request, Default::default(), &Default::default(), &*cluster.state()).unwrap();
+                plan(&request, Default::default(), &Default::default(), &cluster.state()).unwrap();
             Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
             (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };

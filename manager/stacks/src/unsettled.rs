@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::release::with_network_names;
-use skep_backend::state::ClusterState;
+use skep_core::release::with_network_names;
+use skep_core::view::View;
 use skep_docker_json::fields::{self, Fields};
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::stack::wanted::Wanted;
@@ -36,8 +36,8 @@ pub fn blend(whole: &mut Wanted, before: &Wanted) {
     }
 }
 
-/// For [`History::unsettled`](skep_backend::apply::History::unsettled).
-pub fn specs(last: &Wanted, state: &dyn ClusterState) -> BTreeMap<String, ServiceSpec> {
+/// For [`History::unsettled`](skep_core::apply::History::unsettled).
+pub fn specs(last: &Wanted, state: &View) -> BTreeMap<String, ServiceSpec> {
     let of_service = |name: &String| {
         let present = state.service_named(name).filter(|found| found.spec.annotations.is_of(&last.name))?;
         let paths = &last.unsettled[name];

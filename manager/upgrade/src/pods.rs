@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::ClusterState;
+use skep_core::stacks::{Draft, Step};
+use skep_core::view::View;
 use skep_kubernetes::{AwaitedData, awaited_data};
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::document::{DOCUMENT_BYTES, Kind, Stored};
@@ -19,7 +19,7 @@ use skep_proto::model::document::{DOCUMENT_BYTES, Kind, Stored};
 mod tests;
 
 /// Reads the manifests of a namespace only if one of its workloads has a problem that is not marked.
-pub fn next(state: &Arc<dyn ClusterState>) -> Vec<Step> {
+pub fn next(state: &Arc<View>) -> Vec<Step> {
     let mut namespaces = BTreeSet::new();
     for document in state.documents(&Kind::Problem.prefix()) {
         if document.read::<WorkloadProblem>().is_ok_and(|problem| problem.held.is_none()) {
@@ -27,12 +27,12 @@ pub fn next(state: &Arc<dyn ClusterState>) -> Vec<Step> {
         }
     }
     let awaited = namespaces.iter().flat_map(|namespace| awaited_data(state, namespace));
-    awaited.filter_map(|awaited| hold(&**state, awaited)).collect()
+    awaited.filter_map(|awaited| hold(state, awaited)).collect()
 }
 
 /// The update was held if the recorded problem names data that is still missing. Today's planner records no such
 /// problem without the mark.
-fn hold(state: &dyn ClusterState, awaited: AwaitedData) -> Option<Step> {
+fn hold(state: &View, awaited: AwaitedData) -> Option<Step> {
     let document = state.document(&awaited.problem_path)?;
     let mut problem: WorkloadProblem = document.read().ok()?;
     let names_missing_data = awaited.messages.iter().any(|message| problem.message.contains(message));

@@ -5,7 +5,7 @@ use skep_core::apply::plan::{Observed, plan};
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::fields::canonical;
 use skep_docker_json::plan::Shown;
-use skep_proto::model::stack::plan::{How, Plan, Prune, Step};
+use skep_proto::model::stack::plan::{How, Plan, PlanStep, Prune};
 use skep_proto::model::stack::wanted::Wanted;
 
 use super::export::export;
@@ -50,7 +50,7 @@ fn applied(wanted: &Wanted, observed: Observed) -> Observed {
 
 fn written(plan: &Plan) -> Value {
     match &plan.steps[..] {
-        [.., Step::MakeService { spec, .. } | Step::ChangeService { spec, .. }] => spec.to_json(),
+        [.., PlanStep::MakeService { spec, .. } | PlanStep::ChangeService { spec, .. }] => spec.to_json(),
         _ => panic!("{plan:?}"),
     }
 }
@@ -148,7 +148,7 @@ fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
 /// Whether the written service restarts in place, and its condition.
 fn life_cycle(plan: &Plan) -> (bool, String) {
     let mut plan = plan.clone();
-    plan.steps.retain(|step| !matches!(step, Step::RemoveService { .. }));
+    plan.steps.retain(|step| !matches!(step, PlanStep::RemoveService { .. }));
     let task = written(&plan)["TaskTemplate"].clone();
     (task["RestartsInPlace"] == true, task["RestartPolicy"]["Condition"].as_str().unwrap_or("any").to_owned())
 }

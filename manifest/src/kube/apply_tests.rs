@@ -7,7 +7,7 @@ use skep_docker_json::plan::Shown;
 use skep_docker_json::stack::WantedJson;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{POD_NETWORK, PolicyPeer};
-use skep_proto::model::stack::plan::{How, Plan, Prune, Step};
+use skep_proto::model::stack::plan::{How, Plan, PlanStep, Prune};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{FileKind, ServiceSpec};
 
@@ -215,7 +215,7 @@ fn pods_of_the_docker_model_stay_until_they_are_replaced_anyway() {
     assert_eq!(Shown(&again).to_string(), "stack demo: no changes\n");
 
     let (guarded, _) = apply(&read(&plain, &cluster, &[]), observed.clone(), &[]);
-    assert!(matches!(&guarded.steps[..], [Step::SetNamespace { .. }]), "{guarded:?}");
+    assert!(matches!(&guarded.steps[..], [PlanStep::SetNamespace { .. }]), "{guarded:?}");
     for replaced in [earlier.replace("nginx:1", "nginx:2"), SHOP.to_owned()] {
         let task = web(&apply(&read(&replaced, &cluster, &[]), observed.clone(), &[]).1).task;
         // Pods that have not changed yet cannot reach the shared network.

@@ -10,7 +10,7 @@ use skep_core::world::sample::Sample;
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::plan::Shown;
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL};
-use skep_proto::model::stack::plan::{How, Plan, Prune, Refusal, Step};
+use skep_proto::model::stack::plan::{How, Plan, PlanStep, Prune, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{FileKind, Node, NodeRole, ServiceMode};
@@ -26,22 +26,22 @@ fn wanted(text: &str) -> Wanted {
 pub fn carried_out(plan: &Plan, wanted: &Wanted, mut observed: Observed) -> Observed {
     for step in &plan.steps {
         match step.clone() {
-            Step::MakeNetwork { name, spec } => {
+            PlanStep::MakeNetwork { name, spec } => {
                 observed.networks.insert(name, NetworkSeen { id: "n".into(), spec });
             }
-            Step::MakeFile { kind, name, file } => {
+            PlanStep::MakeFile { kind, name, file } => {
                 let same_as = Some(wanted.files[file].name.clone());
                 observed.files.push(FileSeen { kind, id: name.clone(), name, same_as, is_ours: true });
             }
-            Step::MakeService { name, spec, .. } => {
+            PlanStep::MakeService { name, spec, .. } => {
                 observed.services.insert(name, ServiceSeen { id: "s".into(), version: 1, spec });
             }
-            Step::ChangeService { name, spec, .. } => observed.services.get_mut(&name).unwrap().spec = spec,
-            Step::RemoveService { name, .. } => drop(observed.services.remove(&name)),
-            Step::RemoveNetwork { name, .. } => drop(observed.networks.remove(&name)),
-            Step::SetNamespace { name, pods: Some(pods), .. } => drop(observed.namespaces.insert(name, *pods)),
-            Step::SetNamespace { name, pods: None, .. } => drop(observed.namespaces.remove(&name)),
-            Step::RemoveFile { name, .. } => observed.files.retain(|f| f.name != name),
+            PlanStep::ChangeService { name, spec, .. } => observed.services.get_mut(&name).unwrap().spec = spec,
+            PlanStep::RemoveService { name, .. } => drop(observed.services.remove(&name)),
+            PlanStep::RemoveNetwork { name, .. } => drop(observed.networks.remove(&name)),
+            PlanStep::SetNamespace { name, pods: Some(pods), .. } => drop(observed.namespaces.insert(name, *pods)),
+            PlanStep::SetNamespace { name, pods: None, .. } => drop(observed.namespaces.remove(&name)),
+            PlanStep::RemoveFile { name, .. } => observed.files.retain(|f| f.name != name),
         }
     }
     observed.last = Some(wanted.resolved(&plan.names));
@@ -113,7 +113,7 @@ fn objects_that_left_the_files_are_removed_last() {
     assert!(removing.notes[0].contains("demo_hand is not in the files and is left alone"));
     assert_eq!(plan(&new, &observed, How::default()).steps.len(), 1, "not without prune");
     let all = plan(&new, &observed, How { prune: Prune::Labelled, ..PRUNE });
-    assert!(all.steps.contains(&Step::RemoveService { name: "demo_hand".into(), id: "h".into() }));
+    assert!(all.steps.contains(&PlanStep::RemoveService { name: "demo_hand".into(), id: "h".into() }));
 }
 
 #[test]
@@ -131,14 +131,14 @@ fn changes_outside_of_the_files_are_kept_and_reported_until_forced() {
         "services: {web: {image: 'nginx:2', deploy: {replicas: 2}}, db: {image: mysql:8, environment: {A: 1}}}\n",
     );
     let keeping = plan(&image, &observed, PRUNE);
-    let Step::ChangeService { spec, .. } = &keeping.steps[0] else { panic!("{keeping:?}") };
+    let PlanStep::ChangeService { spec, .. } = &keeping.steps[0] else { panic!("{keeping:?}") };
     assert_eq!(
         (&spec.to_json()["Mode"]["Replicated"]["Replicas"], &spec.to_json()["TaskTemplate"]["ForceUpdate"]),
         (&json!(5), &json!(7))
     );
     assert_eq!(spec.to_json()["TaskTemplate"]["ContainerSpec"]["Image"], "nginx:2");
     let back = plan(&same, &observed, How { force: true, ..PRUNE });
-    let Step::ChangeService { spec, .. } = &back.steps[0] else { panic!("{back:?}") };
+    let PlanStep::ChangeService { spec, .. } = &back.steps[0] else { panic!("{back:?}") };
     assert_eq!(spec.to_json()["Mode"]["Replicated"]["Replicas"], 2);
     assert!(back.drift.is_empty());
     let scaled = wanted(&TWO.replace("replicas: 2", "replicas: 3"));
@@ -158,7 +158,7 @@ fn a_stack_of_another_client_can_be_applied() {
     assert!(plan(&same, &observed, PRUNE).is_empty());
     let scaled = wanted(&TWO.replace("replicas: 2", "replicas: 3"));
     let change = plan(&scaled, &observed, PRUNE);
-    let Step::ChangeService { spec, .. } = &change.steps[0] else { panic!("{change:?}") };
+    let PlanStep::ChangeService { spec, .. } = &change.steps[0] else { panic!("{change:?}") };
     assert_eq!(
         spec.to_json()["TaskTemplate"],
         observed.services["demo_web"].spec.to_json()["TaskTemplate"],
@@ -238,7 +238,7 @@ fn a_stack_of_another_client_keeps_its_tasks() {
     assert!(plan(&same, &observed, PRUNE).is_empty());
     // Both are applied together with another change, and when tasks fail because of the missing directory.
     let other = plan(&wanted(&text.replace("image: x", "image: y")), &observed, PRUNE);
-    let Step::ChangeService { spec, .. } = &other.steps[0] else { panic!("{other:?}") };
+    let PlanStep::ChangeService { spec, .. } = &other.steps[0] else { panic!("{other:?}") };
     assert_eq!(spec.to_json()["TaskTemplate"]["Networks"][0]["Aliases"], json!(["web", "n"]));
     observed.lacks_folder.insert("demo_web".into());
     assert_eq!(plan(&same, &observed, PRUNE).steps.len(), 1);
@@ -260,7 +260,7 @@ fn a_release_that_the_cluster_rolled_back_is_tried_again_and_manual_changes_stay
         .rolled_back
         .insert("demo_web".into(), [&good, &bad].map(|stack| stack.services["demo_web"].clone()).into());
     let again = plan(&bad, &observed, PRUNE);
-    let [Step::ChangeService { spec, .. }] = again.steps.as_slice() else { panic!("{again:?}") };
+    let [PlanStep::ChangeService { spec, .. }] = again.steps.as_slice() else { panic!("{again:?}") };
     assert_eq!(spec.to_json()["TaskTemplate"]["ContainerSpec"]["Image"], "x:2");
     assert_eq!(spec.to_json()["Mode"]["Replicated"]["Replicas"], 5);
 }

@@ -35,7 +35,7 @@ impl Cluster {
         assert!(plan.refusals.is_empty(), "{:?}", plan.refusals);
         let whole = remembered(&wanted, &plan, &self.observed);
         for step in &plan.steps {
-            if let Step::MakeFile { kind, name, file } = step {
+            if let PlanStep::MakeFile { kind, name, file } = step {
                 let content = stack.parts.files[*file].content.clone().expect("it has a content");
                 self.contents.insert((*kind, name.clone()), content);
             }

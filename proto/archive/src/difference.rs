@@ -7,7 +7,7 @@
 use std::io::Write;
 
 use rustix::fs::FileType;
-use skep_proto::model::files::{Change, ChangeKind};
+use skep_proto::model::files::{ChangeKind, FileChange};
 
 use super::node::Node;
 use super::pack::Packer;
@@ -118,7 +118,7 @@ fn below(lower: &Node, path: &[u8], node: &Node) -> Result<Below, ArchiveError> 
 
 /// The changes as `docker diff` shows them, parents first. A directory is listed if something in it changed, and of a
 /// deleted one only its own name.
-pub fn changes(upper: &Node, lower: &Node, limits: &Limits) -> Result<Vec<Change>, ArchiveError> {
+pub fn changes(upper: &Node, lower: &Node, limits: &Limits) -> Result<Vec<FileChange>, ArchiveError> {
     let mut difference = Difference { upper: Walk::new(upper)?, lower, opaque: None };
     let mut changes = Changes { list: Vec::new(), parents: Vec::new(), left: MAX_HELD, limit: limits.entries };
     while let Some(found) = difference.next()? {
@@ -160,7 +160,7 @@ pub fn changes(upper: &Node, lower: &Node, limits: &Limits) -> Result<Vec<Change
 }
 
 struct Changes {
-    list: Vec<Change>,
+    list: Vec<FileChange>,
     /// Unchanged directories above the current path.
     parents: Vec<Vec<u8>>,
     /// Bytes left for paths.
@@ -178,11 +178,11 @@ impl Changes {
 
     fn push(&mut self, path: &[u8], kind: ChangeKind) -> Result<(), ArchiveError> {
         let too_many = ArchiveError::TooManyEntries { limit: self.limit };
-        match self.left.checked_sub(path.len() + size_of::<Change>()) {
+        match self.left.checked_sub(path.len() + size_of::<FileChange>()) {
             Some(left) if (self.list.len() as u64) < self.limit => self.left = left,
             _ => return Err(too_many),
         }
-        self.list.push(Change { path: format!("/{}", String::from_utf8_lossy(path)), kind });
+        self.list.push(FileChange { path: format!("/{}", String::from_utf8_lossy(path)), kind });
         Ok(())
     }
 }

@@ -324,7 +324,7 @@ impl BuildEvents {
 #[derive(Debug, Clone, PartialEq)]
 pub enum BuildEvent {
     /// A step begins, ends or is found in the cache. Each event describes it completely.
-    Step(Step),
+    Step(BuildStep),
     Progress(Progress),
     /// Output of a step. What exceeds the limit is left out, and said to be.
     Log {
@@ -340,7 +340,7 @@ pub enum BuildEvent {
 pub type StepId = u32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Step {
+pub struct BuildStep {
     pub id: StepId,
     /// In BuildKit's words: `[build 2/4] RUN make`.
     pub name: String,

@@ -17,7 +17,7 @@ use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint, Output,
     PullProgress, Volume,
 };
-use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
+use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
@@ -180,7 +180,7 @@ pub trait Engine: Send + Sync + 'static {
         options: Extraction,
     ) -> Result<(), EngineError>;
     /// The differences between a container's files and those of its image, parents first.
-    async fn changes(&self, reference: &Reference) -> Result<Vec<Change>, EngineError>;
+    async fn changes(&self, reference: &Reference) -> Result<Vec<FileChange>, EngineError>;
     /// The root file system of a container as a tar archive.
     async fn export(&self, reference: &Reference) -> Result<BoxStream<'static, std::io::Result<Bytes>>, EngineError>;
     /// Creates an image on this node from a container; returns its id.

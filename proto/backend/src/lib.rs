@@ -7,7 +7,6 @@ pub mod attachments;
 pub mod authority;
 pub mod build;
 pub mod counters;
-pub mod duties;
 pub mod engine;
 pub mod events;
 pub mod gateway;

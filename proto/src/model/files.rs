@@ -35,7 +35,7 @@ pub enum ChangeKind {
 
 /// A difference between a container's files and those of its image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct FileChange {
     /// Absolute path in the container.
     pub path: String,
     pub kind: ChangeKind,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::{Changed, ClusterState, Followed, StateChange};
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_control::state::{Changed, Followed, StateChange};
+use skep_core::stacks::{Draft, Step};
 use skep_core::store::State;
 use skep_core::view::View;
 use skep_core::world::World;
+use skep_proto::ControlError;
 use skep_proto::model::{Document, DocumentId, Timestamp, Version};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -75,20 +76,20 @@ impl Cluster {
 
 #[async_trait]
 impl Documents for Cluster {
-    fn state(&self) -> Arc<dyn ClusterState> {
+    fn state(&self) -> Arc<View> {
         let mut world = self.world.lock();
         world.now = self.now();
         world.cluster_state()
     }
 
-    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
+    async fn current_state(&self) -> Result<Arc<View>, ControlError> {
         Ok(self.state())
     }
 
     fn follow(&self) -> Followed {
         let changes = stream::unfold(self.settled.subscribe(), async |mut settled| {
             settled.changed().await.ok()?;
-            let state = Arc::new(View(Arc::clone(&settled.borrow_and_update())));
+            let state = Arc::new(View::new(Arc::clone(&settled.borrow_and_update())));
             Some((StateChange { state, changed: Changed::All }, settled))
         });
         Followed { state: self.state(), changes: changes.boxed() }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
-use skep_backend::RemoteError;
+use skep_control::RemoteError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::awaited_ports::Page;
 use skep_proto::model::container::{Healthcheck, MountKind};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Parser;
-use skep_backend::Documents;
+use skep_control::Documents;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::wanted::sources::Environment;
 use skep_stack::StackError;
@@ -57,7 +57,7 @@ impl Shell {
 
     /// `skep preview ls`.
     pub fn previews(&self) -> anyhow::Result<Output> {
-        let listing = previews::list(&*self.cluster.state(), PROJECT)?;
+        let listing = previews::list(&self.cluster.state(), PROJECT)?;
         Ok(listing.previews.iter().map(describe).collect())
     }
 }

@@ -1,9 +1,10 @@
 //! The commands that remove a stack. They call the manager's real [`StackRemoval`].
 
 use async_trait::async_trait;
-use skep_backend::{ControlError, RemoteError};
+use skep_control::RemoteError;
 use skep_core::store::Group;
 use skep_core::volumes::choice;
+use skep_proto::ControlError;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::{NodeId, ServiceId};
 use skep_stack::StackError;

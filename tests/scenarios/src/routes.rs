@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::ControlError;
 use skep_core::admission::routes;
 use skep_core::gateway::status;
 use skep_core::store::Group;
+use skep_proto::ControlError;
 use skep_proto::model::gateway::RouteStatus;
 
 use crate::shell::{Output, Shell};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use skep_backend::Documents;
+use skep_control::Documents;
 use skep_stack::sealed;
 
 use crate::shell::{Output, Shell};

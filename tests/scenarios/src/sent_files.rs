@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use skep_backend::Documents;
+use skep_control::Documents;
 use skep_proto::digest::Digest;
 use skep_proto::model::sent_files::{Ask, Content, Entry, Listing, Tracking, VolumeAnswer, repository};
 use skep_proto::model::stack::wanted::checkout::{Checkout, PathKind};

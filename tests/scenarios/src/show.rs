@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use skep_backend::Documents;
-use skep_backend::control::ManagerStatus;
-use skep_backend::exposure::Exposure;
+use skep_backend::swarm::ManagerStatus;
+use skep_control::Documents;
+use skep_core::exposure::Exposure;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
 use skep_proto::model::status::TaskPhase;
@@ -64,7 +64,7 @@ impl Shell {
     }
 
     pub fn protection(&self) -> Output {
-        let exposure = Exposure::of(&*self.cluster.state(), &self.stack());
+        let exposure = Exposure::of(&self.cluster.state(), &self.stack());
         let now = self.cluster.now();
         exposure.data.iter().map(|one| format!("{} on {}: {}", one.name, one.node, one.loss_with_node(now))).collect()
     }
@@ -78,7 +78,7 @@ impl Shell {
             let leader = reachable && !managers.values().any(|other| other.leader);
             managers.insert(machine.id, ManagerStatus { leader, reachable, lags: false, address: membership.address });
         }
-        let found = findings::find(&Overview::new(&*state, &managers), &Outputs::new());
+        let found = findings::find(&Overview::new(&state, &managers), &Outputs::new());
         let mut lines: Vec<_> = found.iter().map(|one| format!("{:?}: {}", one.code, one.problem)).collect();
         if lines.is_empty() {
             lines.push("no findings".into());

@@ -19,7 +19,7 @@ use crate::config::{NodeIdentity, Underlay};
 use crate::error::{NetworkError, Step};
 use crate::netlink::Rtnl;
 use crate::plan;
-use crate::plan::change::{Backends, Change};
+use crate::plan::change::{Backends, ViewChange};
 use crate::plan::peers::PeerChange;
 use crate::plan::released_addresses::TaskAddresses;
 use crate::plan::vip::Changed;
@@ -52,7 +52,7 @@ impl Inner {
             (state.view.clone(), state.identity.clone(), known, state.backends.clone())
         };
         let Some(own) = identity.node.and_then(|node| view.peers.get(&node)) else { return Ok(()) };
-        let change = Change::with_paths(&before, &view);
+        let change = ViewChange::with_paths(&before, &view);
         let meets_listener = self.meets_listener([&before, &view], &change).await?;
         // The same view again repairs what other programs changed, and a view after a failure completes what was left
         // undone. Both are applied in full.
@@ -88,7 +88,7 @@ impl Inner {
         before: &Arc<NetworkView>,
         view: &Arc<NetworkView>,
         backends: Backends,
-        change: &Change<'_>,
+        change: &ViewChange<'_>,
     ) -> Result<(), NetworkError> {
         let (mut vips, mut ingress, known_pods) = {
             let state = self.state();
@@ -241,7 +241,7 @@ impl Inner {
     /// Returns the addresses of all removed tasks.
     async fn delete_inherited_connections(
         self: &Arc<Self>,
-        change: &Change<'_>,
+        change: &ViewChange<'_>,
     ) -> (TaskAddresses, Result<(), NetworkError>) {
         let gone = plan::released_addresses::released(change);
         let new_owners = gone.clone().among(&plan::released_addresses::new_owners(change));
@@ -273,7 +273,7 @@ impl Inner {
         let infra = self.state().infra;
         pods.add_vips(&mut vips, &known, &view, infra);
         let opened = udp_ports(last_known.ingress.keys()).difference(&udp_before).copied().collect();
-        let change = Change::between(&before, &view);
+        let change = ViewChange::between(&before, &view);
         self.set_view(|state| {
             state.withdraw(&change);
             state.view = view.clone();
@@ -447,7 +447,7 @@ impl Inner {
         view: &NetworkView,
         networks: &BTreeSet<NetworkId>,
     ) -> Result<(), NetworkError> {
-        let change = Change::with_paths(before, view);
+        let change = ViewChange::with_paths(before, view);
         let mut result = Ok(());
         for network in networks {
             let Some(cell) = self.switches.get(network) else { continue };

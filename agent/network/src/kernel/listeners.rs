@@ -13,7 +13,7 @@ use skep_proto::model::view::NetworkView;
 use super::{Inner, NodeNetwork, blocking};
 use crate::doctor::{self, Socket};
 use crate::error::{NetworkError, Step};
-use crate::plan::change::Change;
+use crate::plan::change::ViewChange;
 use crate::plan::ingress::{self, Ingress, Port};
 use crate::plan::listeners::{Listeners, overlapping, spare};
 
@@ -90,7 +90,7 @@ impl Inner {
     pub(super) async fn meets_listener(
         self: &Arc<Self>,
         views: [&NetworkView; 2],
-        change: &Change<'_>,
+        change: &ViewChange<'_>,
     ) -> Result<bool, NetworkError> {
         let [before, after] = views.map(|view| {
             change.services.iter().flat_map(|id| ingress::ports(view, *id)).map(|(port, _)| port).collect::<Vec<_>>()

@@ -18,7 +18,7 @@ use crate::config::{Config, IPV6_MIN_MTU};
 use crate::error::{NetworkError, Step};
 use crate::netlink::{Neighbour, Requests, Rtnl, Veth, VethPeer, Vxlan};
 use crate::nft::Tables;
-use crate::plan::change::Change;
+use crate::plan::change::ViewChange;
 use crate::plan::encryption::{Path, remote_end};
 use crate::plan::overlay::{BRIDGE, LocalSwitch, VXLAN, changed_entries, remote_entries, switch_table};
 use crate::spec::SandboxId;
@@ -362,7 +362,7 @@ impl Switch {
     /// Updates forwarding entries for changed tasks. Networks and attachments must be unchanged.
     pub fn update_entries(
         &mut self,
-        change: &Change<'_>,
+        change: &ViewChange<'_>,
         before: &NetworkView,
         after: &NetworkView,
         node: Option<NodeId>,

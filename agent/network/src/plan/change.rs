@@ -10,7 +10,7 @@ use skep_proto::model::{NetworkId, ServiceId, TaskId};
 use super::pods::namespace_of;
 
 #[derive(Debug, Clone, Default)]
-pub struct Change<'a> {
+pub struct ViewChange<'a> {
     /// Whether networks differ, on which everything else depends.
     pub has_other_networks: bool,
     /// Changed nodes, before and after.
@@ -23,7 +23,7 @@ pub struct Change<'a> {
     pub endpoints: Vec<(Option<&'a EndpointView>, Option<&'a EndpointView>)>,
 }
 
-impl<'a> Change<'a> {
+impl<'a> ViewChange<'a> {
     /// Compares two views. This is cheap when one was created from a copy of the other.
     pub fn between(before: &'a NetworkView, after: &'a NetworkView) -> Self {
         let mut change = Self {
@@ -138,7 +138,7 @@ impl Backends {
     }
 
     /// Applies the difference to another view.
-    pub fn update(&mut self, change: &Change<'_>) {
+    pub fn update(&mut self, change: &ViewChange<'_>) {
         for old in change.endpoints.iter().filter_map(|(old, _)| *old) {
             let Some(service) = old.service else { continue };
             if let Some(tasks) = self.0.get_mut(&service) {
@@ -198,7 +198,7 @@ mod tests {
         let before = view([task(1, true), task(2, true), task(3, true), task(4, false)]);
         let moved = EndpointView { service: Some(ServiceId(9)), ..task(3, true) };
         let after = view([task(2, false), moved, task(4, true), task(5, true)]);
-        let left = Change::between(&before, &after).withdrawn(&before);
+        let left = ViewChange::between(&before, &after).withdrawn(&before);
         assert_eq!(left, view([task(2, false), task(4, false)]));
     }
 }

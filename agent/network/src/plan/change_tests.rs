@@ -9,7 +9,7 @@ use skep_proto::model::service::{EndpointMode, PortConfig, Protocol, PublishMode
 use skep_proto::model::view::{EndpointAddress, EndpointView, NetworkView, Peer, ServiceView};
 use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
 
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::ingress::{self, Ingress};
 use super::node::{NodeFacts, node_tables};
 use super::overlay::{self, LocalSwitch};
@@ -229,7 +229,7 @@ proptest! {
             for step in &round {
                 apply(&mut after, step);
             }
-            let change = Change::with_paths(&before, &after);
+            let change = ViewChange::with_paths(&before, &after);
             backends.update(&change);
             prop_assert_eq!(&backends, &Backends::of(&after));
             prop_assert_eq!(change.is_empty(), before == after);

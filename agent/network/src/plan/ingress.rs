@@ -11,7 +11,7 @@ use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::view::{EndpointView, NetworkView};
 
 use super::balance;
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::node::{in_ip, protocol_number};
 use super::pods::namespace_of;
 use crate::config::PUBLISHED_MARK;
@@ -116,7 +116,7 @@ pub fn update(
     ingress: &mut Ingress,
     (before, after): (&NetworkView, &NetworkView),
     backends: &Backends,
-    change: &Change<'_>,
+    change: &ViewChange<'_>,
 ) -> Changed {
     let known = ingress.clone();
     let mut all = Changed::new();

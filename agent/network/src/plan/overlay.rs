@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use skep_proto::model::view::{EndpointView, NetworkView, Peer};
 use skep_proto::model::{NetworkId, NodeId};
 
-use super::change::Change;
+use super::change::ViewChange;
 use super::senders::{self, MulticastPolicy};
 use crate::mac::Mac;
 use crate::netlink::Neighbour;
@@ -51,7 +51,7 @@ pub struct LocalSwitch<'a> {
 
 /// Entries to remove and to add for the changed tasks. The addresses attached on this node must be unchanged.
 pub fn changed_entries(
-    change: &Change<'_>,
+    change: &ViewChange<'_>,
     before: &NetworkView,
     after: &NetworkView,
     local_switch: &LocalSwitch<'_>,

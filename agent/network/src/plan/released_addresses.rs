@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use skep_proto::model::view::{EndpointView, NetworkView};
 use skep_proto::model::{NetworkId, NodeId};
 
-use super::change::Change;
+use super::change::ViewChange;
 use crate::config::twin;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -61,7 +61,7 @@ pub fn serving(view: &NetworkView, at: &[&TaskAddresses]) -> TaskAddresses {
 }
 
 /// Addresses of changed tasks that accepted new connections before and no longer do.
-pub fn drained(change: &Change<'_>) -> TaskAddresses {
+pub fn drained(change: &ViewChange<'_>) -> TaskAddresses {
     let serves = |endpoint: &&&EndpointView| endpoint.serving;
     let before = change.endpoints.iter().filter_map(|(old, _)| old.as_ref()).filter(serves);
     let after: Vec<_> = change.endpoints.iter().filter_map(|(_, new)| new.as_ref()).filter(serves).collect();
@@ -69,7 +69,7 @@ pub fn drained(change: &Change<'_>) -> TaskAddresses {
 }
 
 /// Addresses that a task no longer has. This includes addresses that another task has taken over.
-pub fn released(change: &Change<'_>) -> TaskAddresses {
+pub fn released(change: &ViewChange<'_>) -> TaskAddresses {
     let mut gone = TaskAddresses::default();
     for (old, new) in &change.endpoints {
         let old = addresses_of(old.iter());
@@ -79,7 +79,7 @@ pub fn released(change: &Change<'_>) -> TaskAddresses {
 }
 
 /// Addresses of the tasks that the view `before` had on other nodes which have booted since.
-pub fn rebooted(before: &NetworkView, change: &Change<'_>, own: Option<NodeId>) -> TaskAddresses {
+pub fn rebooted(before: &NetworkView, change: &ViewChange<'_>, own: Option<NodeId>) -> TaskAddresses {
     let pairs = change.peers.iter().filter_map(|(old, new)| old.zip(*new));
     let booted = pairs.filter(|(old, new)| old.boot != new.boot && old.boot != 0 && new.boot != 0);
     let nodes: BTreeSet<_> = booted.map(|(_, new)| new.node).filter(|node| Some(*node) != own).collect();
@@ -91,7 +91,7 @@ pub fn rebooted(before: &NetworkView, change: &Change<'_>, own: Option<NodeId>) 
 }
 
 /// Addresses of new or changed serving tasks. Only these can have taken over a released address.
-pub fn new_owners(change: &Change<'_>) -> TaskAddresses {
+pub fn new_owners(change: &ViewChange<'_>) -> TaskAddresses {
     addresses_of(change.endpoints.iter().filter_map(|(_, new)| new.as_ref()).filter(|endpoint| endpoint.serving))
 }
 

@@ -7,7 +7,7 @@ use skep_proto::model::service::{EndpointMode, PortConfig, Protocol, PublishMode
 use skep_proto::model::view::{EndpointAddress, EndpointView, NetworkView, OverlayNetwork, Peer, ServiceView};
 use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
 
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::ingress::{self, Ingress, Published};
 use super::names::{LocalName, Sources, ZoneIndex};
 use super::released_addresses::{self, TaskAddresses};
@@ -145,23 +145,23 @@ fn only_addresses_on_other_nodes_have_entries_and_draining_tasks_keep_theirs() {
 #[test]
 fn an_address_is_released_when_its_task_is_removed_or_another_task_has_it() {
     let before = world();
-    assert_eq!(released_addresses::released(&Change::between(&before, &before)), TaskAddresses::default());
+    assert_eq!(released_addresses::released(&ViewChange::between(&before, &before)), TaskAddresses::default());
     let mut draining = before.clone();
     drain(&mut draining, 2);
     let released = TaskAddresses { overlay: [(NET, any("10.0.1.20"))].into(), node: twins("100.64.64.2") };
-    assert_eq!(released_addresses::released(&Change::between(&before, &draining)), TaskAddresses::default());
-    assert_eq!(released_addresses::drained(&Change::between(&before, &draining)), released);
+    assert_eq!(released_addresses::released(&ViewChange::between(&before, &draining)), TaskAddresses::default());
+    assert_eq!(released_addresses::drained(&ViewChange::between(&before, &draining)), released);
     let mut after = before.clone();
     after.endpoints.remove(&TaskId(2));
-    assert_eq!(released_addresses::released(&Change::between(&before, &after)), released);
+    assert_eq!(released_addresses::released(&ViewChange::between(&before, &after)), released);
     let mut heir = endpoint(3, HERE, "10.0.1.20");
     heir.mesh = None;
     after.endpoints.insert(TaskId(3), heir);
-    assert_eq!(released_addresses::released(&Change::between(&before, &after)), released);
+    assert_eq!(released_addresses::released(&ViewChange::between(&before, &after)), released);
     // The new task serves at the overlay address.
     let rest = released.clone().without(&released_addresses::serving(&after, &[&released]));
     assert_eq!(rest, TaskAddresses { overlay: BTreeSet::new(), node: twins("100.64.64.2") });
-    assert_eq!(released_addresses::drained(&Change::between(&before, &after)), rest);
+    assert_eq!(released_addresses::drained(&ViewChange::between(&before, &after)), rest);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn step(before: &NetworkView, after: &NetworkView) -> (Vec<String>, Vec<String>)
     let backends = Backends::of(before);
     let mut vips = vip::vips(before, &backends, &Vips::new());
     let mut ports = ingress::ingress(before, &backends, &Ingress::new());
-    let change = Change::between(before, after);
+    let change = ViewChange::between(before, after);
     let backends = Backends::of(after);
     let networks = BTreeSet::from([NET]);
     let mut sandbox = vip::sandbox_tables(&vips, &networks, DnsPorts { udp: 1, tcp: 2 }).remove(0);

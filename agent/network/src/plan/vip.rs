@@ -14,7 +14,7 @@ use skep_proto::model::view::{NetworkView, ServiceView};
 use skep_proto::model::{NetworkId, ServiceId};
 
 use super::balance;
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::node::protocol_number;
 use super::overlay::TABLE;
 use super::pods::policy::Isolation;
@@ -78,7 +78,7 @@ pub fn update(
     vips: &mut Vips,
     (before, after): (&NetworkView, &NetworkView),
     backends: &Backends,
-    change: &Change<'_>,
+    change: &ViewChange<'_>,
 ) -> Changed {
     let of = |view: &NetworkView, id: &ServiceId| -> Vec<VirtualIp> {
         let service = view.services.get(id).filter(|s| s.mode == EndpointMode::Vip);

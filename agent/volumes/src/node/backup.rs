@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use skep_backend::protection::Repositories;
+use skep_backend::repositories::Repositories;
 use skep_backup::{Error, Job, Outcome, Save, Stability};
 use skep_containers::capture::Cancel;
 use skep_engine::volumes::{Shelf, Volumes};

@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_agent::managers::Managers;
-use skep_backend::ControlError;
 use skep_backend::attachments::ClusterError;
+use skep_proto::ControlError;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
 use skep_rpc::volumes::volumes_client::VolumesClient;

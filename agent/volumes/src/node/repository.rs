@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-use skep_backend::protection::{Content, Repositories};
+use skep_backend::repositories::{Content, Repositories};
 use skep_backup::{Job, Outcome, Repository, Save, Stability, Storage};
 use skep_identity::clock::now;
 use skep_proto::model::Labels;

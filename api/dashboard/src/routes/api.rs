@@ -10,12 +10,12 @@ use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use skep_backend::ControlError;
 use skep_docker_json::types::extensions::{CreatedToken, LoginLink, NewToken, NewWebhook, WebhookSummary};
 use skep_observe::overview::Audience;
 use skep_observe::{metrics, notifications, top};
 use skep_operations::Backend;
 use skep_operations::{access, documents};
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
 use skep_proto::model::stack::previews::project_of_pattern;
@@ -145,7 +145,7 @@ async fn end_sessions(State(dashboard): State<Dashboard>) -> Result<StatusCode, 
 /// `GET /skep/tokens`: the tokens, without their secrets.
 async fn list_tokens(State(dashboard): State<Dashboard>) -> Result<Response, ApiError> {
     let state = dashboard.observer.backend().control()?.current_state().await?;
-    Ok(axum::Json(access::tokens(&*state)).into_response())
+    Ok(axum::Json(access::tokens(&state)).into_response())
 }
 
 /// `POST /skep/tokens`: creates a token, and returns its secret.
@@ -158,7 +158,7 @@ async fn create_token(
     let expires = new.valid.map(|seconds| now.after(Duration::from_secs(seconds)));
     let is_valid = |name: &str| skep_stack::is_stack_name(project_of_pattern(name).unwrap_or(name));
     if let Some(name) = new.stacks.iter().find(|name| !is_valid(name)) {
-        return Err(skep_backend::ControlError::InvalidArgument(format!(
+        return Err(skep_proto::ControlError::InvalidArgument(format!(
             "{name:?} is neither the name of a stack, nor PROJECT-pr-* for all previews of a project"
         ))
         .into());
@@ -190,7 +190,7 @@ async fn discard_document(
 /// `GET /skep/webhooks`: the webhooks, with only the hosts of their addresses, which may contain secrets.
 async fn list_webhooks(State(dashboard): State<Dashboard>) -> Result<Response, ApiError> {
     let state = dashboard.observer.backend().control()?.current_state().await?;
-    let shown = notifications::list(&*state).into_iter().map(|(document, webhook)| {
+    let shown = notifications::list(&state).into_iter().map(|(document, webhook)| {
         let server = url::Url::parse(&webhook.url).ok().and_then(|url| url.host_str().map(str::to_owned));
         WebhookSummary { name: document.name().to_owned(), server, open: webhook.open.len(), every: webhook.every }
     });

@@ -118,12 +118,12 @@ async fn gather(backend: &Backend, stack: String, window: Window, audience: Audi
         tokio::join!(revisions, backend.failures(&all), backend.load_history(&stepped), logs(backend, &stack, &window));
     let state = || Ok::<_, StackError>(backend.control()?.state());
     let variables = match audience {
-        Audience::Admins => state().and_then(|state| settings::variables(&*state, &stack)),
+        Audience::Admins => state().and_then(|state| settings::variables(&state, &stack)),
         Audience::Viewers => Ok(Default::default()),
     };
     let mut past = Past {
         variables: variables.map_err(|error| error.to_string()),
-        previews: state().and_then(|state| previews::list(&*state, &stack)).map_err(|error| error.to_string()),
+        previews: state().and_then(|state| previews::list(&state, &stack)).map_err(|error| error.to_string()),
         revisions: revisions.map_or(Err("The cluster has no leader.".into()), |all| all.map_err(|e| e.to_string())),
         failures: failures.map_err(|error| error.to_string()),
         load: load.map_err(|error| error.to_string()),

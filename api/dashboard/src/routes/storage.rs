@@ -49,7 +49,7 @@ pub async fn copies(backend: &Backend) -> Vec<VolumeCopy> {
     match tokio::time::timeout(COPIES_TIMEOUT, backend.volume_copies()).await {
         Ok(Ok(copies)) => copies,
         Ok(Err(_)) | Err(_) => {
-            backend.control().map(|control| skep_operations::volumes::copies(&*control.state())).unwrap_or_default()
+            backend.control().map(|control| skep_operations::volumes::copies(&control.state())).unwrap_or_default()
         }
     }
 }

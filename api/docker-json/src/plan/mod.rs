@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_proto::labels::IMAGE_LABEL;
-use skep_proto::model::stack::plan::{Difference, Loss, Plan, Step};
+use skep_proto::model::stack::plan::{Difference, Loss, Plan, PlanStep};
 use skep_proto::quantity::{bytes, cpus};
 use skep_proto::text::escaped;
 use skep_proto::units::format_duration;
@@ -91,11 +91,11 @@ impl fmt::Display for Shown<'_> {
                 _ => '-',
             };
             writeln!(f, "{sign} {action} {kind} {name}")?;
-            if let Step::MakeService { spec, nodes, .. } = step {
+            if let PlanStep::MakeService { spec, nodes, .. } = step {
                 new_service::lines(spec, nodes).iter().try_for_each(|line| writeln!(f, "    {}", escaped(line)))?;
             }
             write_fields(f, &fields, is_of_pod(step))?;
-            if let Step::ChangeService { spec, replaces_tasks: true, .. } = step {
+            if let PlanStep::ChangeService { spec, replaces_tasks: true, .. } = step {
                 new_service::wait_of_visitors(spec).iter().try_for_each(|line| writeln!(f, "    {line}"))?;
             }
         }
@@ -168,9 +168,9 @@ fn whole_item(field: &Field, all: &[Field]) -> Option<(String, bool)> {
         .then_some((name, is_first))
 }
 
-fn is_of_pod(step: &Step) -> bool {
-    matches!(step, Step::SetNamespace { .. })
-        || matches!(step, Step::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
+fn is_of_pod(step: &PlanStep) -> bool {
+    matches!(step, PlanStep::SetNamespace { .. })
+        || matches!(step, PlanStep::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
 }
 
 /// Without the records of skep, and without the label that only repeats the image.
@@ -237,33 +237,33 @@ impl<'a> StepParts<'a> {
     }
 }
 
-fn parts(step: &Step) -> StepParts<'_> {
+fn parts(step: &PlanStep) -> StepParts<'_> {
     match step {
-        Step::MakeNetwork { name, .. } => StepParts::whole("create", "network", name),
-        Step::MakeFile { kind, name, .. } => StepParts::whole("create", kind.word(), name),
-        Step::SetNamespace { name, pods: None, .. } => StepParts::whole("remove", "namespace", name),
-        Step::SetNamespace { name, pods: Some(pods), present } => {
+        PlanStep::MakeNetwork { name, .. } => StepParts::whole("create", "network", name),
+        PlanStep::MakeFile { kind, name, .. } => StepParts::whole("create", kind.word(), name),
+        PlanStep::SetNamespace { name, pods: None, .. } => StepParts::whole("remove", "namespace", name),
+        PlanStep::SetNamespace { name, pods: Some(pods), present } => {
             let fields = namespaces::changes(&present.clone().unwrap_or_default(), pods);
             let action = if present.is_none() { "create" } else { "change" };
             StepParts { action, kind: "namespace", name, fields }
         }
-        Step::MakeService { name, .. } => StepParts::whole("create", "service", name),
-        Step::ChangeService { name, difference, .. } => {
+        PlanStep::MakeService { name, .. } => StepParts::whole("create", "service", name),
+        PlanStep::ChangeService { name, difference, .. } => {
             let fields = fields::between(&difference.old, &difference.new);
             StepParts { action: "change", kind: "service", name, fields }
         }
-        Step::RemoveService { name, .. } => StepParts::whole("remove", "service", name),
-        Step::RemoveNetwork { name, .. } => StepParts::whole("remove", "network", name),
-        Step::RemoveFile { kind, name, .. } => StepParts::whole("remove", kind.word(), name),
+        PlanStep::RemoveService { name, .. } => StepParts::whole("remove", "service", name),
+        PlanStep::RemoveNetwork { name, .. } => StepParts::whole("remove", "network", name),
+        PlanStep::RemoveFile { kind, name, .. } => StepParts::whole("remove", kind.word(), name),
     }
 }
 
 impl Shown<'_> {
     pub fn report(&self) -> Report {
-        let change = |step: &Step| {
+        let change = |step: &PlanStep| {
             let StepParts { action, kind, name, fields } = parts(step);
             let (fields, nodes) = match step {
-                Step::MakeService { spec, nodes, .. } => (new_service::fields(spec), Some(nodes.clone())),
+                PlanStep::MakeService { spec, nodes, .. } => (new_service::fields(spec), Some(nodes.clone())),
                 _ => (fields.iter().map(hidden).collect(), None),
             };
             PlannedChange { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
@@ -280,7 +280,7 @@ impl Shown<'_> {
 
     /// The services that it creates, changes and removes, for the history. It has no values.
     pub fn outline(&self) -> String {
-        let of_step = |step: &Step| {
+        let of_step = |step: &PlanStep| {
             let StepParts { action, kind: "service", name, fields } = parts(step) else { return None };
             let name = name.strip_prefix(&self.0.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
             let fields = said(&fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ipnet::IpNet;
-use skep_backend::control::{InitRequest, JoinRequest};
+use skep_backend::swarm::{InitRequest, JoinRequest};
 use skep_proto::model::addressing;
 use skep_proto::model::annotations::Annotations;
 use skep_proto::model::cluster::{Cluster, ClusterSpec};

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use skep_proto::model::files::{Change, ChangeKind, PathStat};
+use skep_proto::model::files::{ChangeKind, FileChange, PathStat};
 
 use crate::types::files as json;
 
@@ -44,8 +44,8 @@ pub fn read_stat(header: &str) -> Option<json::PathStat> {
     serde_json::from_slice(&BASE64_STANDARD.decode(header).ok()?).ok()
 }
 
-pub fn show_changes(changes: Vec<Change>) -> Vec<json::FilesystemChange> {
-    let show = |Change { path, kind }| {
+pub fn show_changes(changes: Vec<FileChange>) -> Vec<json::FilesystemChange> {
+    let show = |FileChange { path, kind }| {
         let kind = match kind {
             ChangeKind::Modified => 0,
             ChangeKind::Added => 1,

@@ -1,6 +1,6 @@
 //! Conversion of nodes.
 
-use skep_backend::control::NodeStatus;
+use skep_backend::swarm::NodeStatus;
 use skep_proto::model::annotations::Annotations;
 use skep_proto::model::node::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
 

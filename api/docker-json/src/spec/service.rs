@@ -7,7 +7,7 @@ mod resources;
 
 use std::time::Duration;
 
-use skep_backend::control::ServiceStatus;
+use skep_backend::swarm::ServiceStatus;
 use skep_proto::model::annotations::Annotations;
 use skep_proto::model::container::Driver;
 use skep_proto::model::service::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::control::TaskView;
+use skep_backend::swarm::TaskView;
 
 use super::{network, service};
 use crate::time::rfc3339;

@@ -6,8 +6,8 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use serde_json::{Value, json};
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::view::View;
 use skep_proto::model::stack::previews;
 use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::percent;
@@ -104,8 +104,8 @@ pub async fn answer(
             path = [&["", kind, id.as_str()], rest].concat().join("/");
         }
         ("GET", ["distribution", image @ .., "json"])
-            if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &*control.state())) => {}
-        ("POST", ["build"]) => query = build_query(&query, token, &limit, &*control.current_state().await?)?,
+            if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &control.state())) => {}
+        ("POST", ["build"]) => query = build_query(&query, token, &limit, &control.current_state().await?)?,
         _ => {
             return Err(forbidden(&format!("{method} {route}: it works with skep apply, and reads services and logs")));
         }
@@ -132,7 +132,7 @@ pub async fn answer(
 }
 
 /// The query of a build that can change no other stack's images, or the steps that are cached for them.
-fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn ClusterState) -> Result<String, ApiError> {
+fn build_query(query: &str, token: &str, limit: &StackLimit, state: &View) -> Result<String, ApiError> {
     let mut kept = form_urlencoded::Serializer::new(String::new());
     let mut arguments: BTreeMap<String, Option<String>> = BTreeMap::new();
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {

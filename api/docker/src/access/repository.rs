@@ -37,7 +37,7 @@ async fn answer(
     if is_admin {
         return Ok(api.oneshot(request).await.into_response());
     }
-    let limit = StackLimit::of_repository(&stack, &*control.state());
+    let limit = StackLimit::of_repository(&stack, &control.state());
     // No token has a colon in its name, so none shares the caches of these builds.
     limited::answer(api, &*control, &format!("{AUTHOR}:{stack}"), limit, request).await
 }

@@ -5,7 +5,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::header::AUTHORIZATION;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, confirmed_state, find_any_token, is_token};
 use skep_proto::model::role::Role;
@@ -54,16 +54,16 @@ async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Re
     let header = request.headers_mut().remove(AUTHORIZATION);
     let text = header.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let text = text.filter(|text| is_token(text)).ok_or_else(refusal)?;
-    let find = |state: &dyn ClusterState| {
+    let find = |state: &View| {
         let token = find_any_token(state, text, (backend.clock)())?;
         Some((Credential::new(backend, state, &[&token.path()], token.expires), token))
     };
     let control = backend.control()?;
-    let found = find(&*confirmed_state(&*control).await?);
+    let found = find(&confirmed_state(&*control).await?);
     let (credential, token) = match found {
         Some(found) => found,
         // Another manager may have just created it.
-        None => find(&*control.current_state().await?).ok_or_else(refusal)?,
+        None => find(&control.current_state().await?).ok_or_else(refusal)?,
     };
     let peer = Peer::token(&token.name).on_connection_of(request.extensions().get());
     request.extensions_mut().insert(peer);
@@ -74,7 +74,7 @@ async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Re
     });
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
-            let limit = StackLimit::of_token(token.stacks).with_previews(&*control.state());
+            let limit = StackLimit::of_token(token.stacks).with_previews(&control.state());
             limited::answer(api, &*control, &token.name, limit, request).await?
         }
         Role::Admin => api.oneshot(request).await.into_response(),

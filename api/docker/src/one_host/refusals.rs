@@ -13,7 +13,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::{Surveys, applied};
 use skep_proto::labels::{OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::action::Action;
@@ -94,7 +94,7 @@ pub(crate) fn begin_command(
     peer: Option<&Peer>,
 ) -> Result<(), ApiError> {
     let (true, Ok(control)) = (is_compose(headers), app.control()) else { return Ok(()) };
-    if !is_applied(&*control.state(), project) {
+    if !is_applied(&control.state(), project) {
         app.compose.all().remove(project);
         return Ok(());
     }
@@ -112,7 +112,7 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
     let (Some((change, id)), true, Ok(control)) = (asked, is_compose(request.headers()), app.control()) else {
         return next.run(request).await;
     };
-    let found = find(&*control.state(), id);
+    let found = find(&control.state(), id);
     let Some(StackContainer { stack: project, service, task }) = found else { return next.run(request).await };
     app.compose.note_request(&project, request.extensions().get(), false);
     let has_ended = task.status.state.is_terminal();
@@ -149,7 +149,7 @@ struct StackContainer {
     task: Task,
 }
 
-fn find(state: &dyn ClusterState, container: &str) -> Option<StackContainer> {
+fn find(state: &View, container: &str) -> Option<StackContainer> {
     state.services().into_iter().find_map(|service| {
         let labels = &service.spec.annotations.labels;
         if labels.contains_key(OBJECT_LABEL) {

@@ -1,7 +1,7 @@
 //! The bytes between nodes. The answers are those of released nodes.
 
 use parking_lot::Mutex;
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::engine::OutputStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

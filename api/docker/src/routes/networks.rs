@@ -10,9 +10,10 @@ use axum::routing::{get, post};
 use http::StatusCode;
 use serde::Deserialize;
 use skep_backend::attachments::may_be_name;
-use skep_backend::control::{ControlError, ObjectFilter};
+use skep_control::ObjectFilter;
 use skep_docker_json::spec::network::{self, NewNetwork};
 use skep_docker_json::types::network as json;
+use skep_proto::ControlError;
 use skep_proto::model::engine::{Container, LocalNetwork};
 use skep_proto::model::{Network, Timestamp};
 

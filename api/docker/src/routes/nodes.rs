@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::{get, post};
 use serde::Deserialize;
-use skep_backend::control::NodeStatus;
+use skep_backend::swarm::NodeStatus;
 use skep_docker_json::spec::node;
 use skep_docker_json::types::swarm as json;
 

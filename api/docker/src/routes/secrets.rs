@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::StatusCode;
 use serde::Deserialize;
-use skep_backend::control::ObjectFilter;
+use skep_control::ObjectFilter;
 use skep_docker_json::spec::validate;
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::service as json_service;

@@ -7,12 +7,13 @@ use axum::routing::{get, post};
 use http::header::USER_AGENT;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
-use skep_backend::ControlPlane;
-use skep_backend::control::Resolve;
-use skep_backend::control::{ControlError, ObjectFilter, ServiceUpdate};
+use skep_control::{ControlPlane, ObjectFilter};
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::Resolve;
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::{service, validate};
 use skep_docker_json::types::service as json;
+use skep_proto::ControlError;
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::autoscale;
 use skep_proto::model::service::ServiceSpec;
@@ -105,7 +106,7 @@ async fn create(
     let resolve = resolution(&query.resolve_image, &headers)?;
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
-    warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
+    warnings.extend(skep_control::gateway::terms(&spec, &control.state()));
     warnings.extend(about_settings(&spec));
     warnings.extend(skep_stack::empty_starts(&spec, None, &*control).await);
     let id = control.create_service(spec.clone()).await?.to_string();
@@ -155,7 +156,7 @@ async fn update(
     if has_client_resolved {
         warnings.extend(app.backend.keep_pins_without_registry(&mut spec, &id).await);
     }
-    warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
+    warnings.extend(skep_control::gateway::terms(&spec, &control.state()));
     if !rollback {
         warnings.extend(about_settings(&spec));
     }

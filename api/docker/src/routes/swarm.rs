@@ -3,7 +3,7 @@
 use axum::Router;
 use axum::routing::{get, post};
 use serde::Deserialize;
-use skep_backend::control::Rotations;
+use skep_control::Rotations;
 use skep_docker_json::spec::cluster;
 use skep_docker_json::types::swarm as json;
 

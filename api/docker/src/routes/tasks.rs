@@ -6,8 +6,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
-use skep_backend::control::{TaskFilter, TaskView};
-use skep_backend::state::ClusterState;
+use skep_backend::swarm::TaskView;
+use skep_control::TaskFilter;
+use skep_core::view::View;
 use skep_docker_json::spec::task;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::task as json;
@@ -42,11 +43,11 @@ async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<
     }
     let tasks = control.tasks(&filter).await?;
     let state = control.state();
-    Ok(crate::list::answer(tasks, move |view| show(view, &*state)).await)
+    Ok(crate::list::answer(tasks, move |view| show(view, &state)).await)
 }
 
 /// A node that leaves stops its tasks after its last report. The store keeps them as running, since it may return.
-fn show(view: &TaskView, state: &dyn ClusterState) -> json::Task {
+fn show(view: &TaskView, state: &View) -> json::Task {
     let mut shown = task::show(view);
     if view.task.status.state == TaskState::Running
         && let Some(node) = view.task.node.and_then(|id| state.node(id))
@@ -90,7 +91,7 @@ fn read_filter(filters: &Filters) -> Result<TaskFilter, ApiError> {
 async fn inspect(State(app): State<App>, Path(id): Path<String>) -> Result<axum::Json<json::Task>, ApiError> {
     let control = app.control()?;
     let view = control.task(&id).await?;
-    Ok(axum::Json(show(&view, &*control.state())))
+    Ok(axum::Json(show(&view, &control.state())))
 }
 
 #[cfg(test)]

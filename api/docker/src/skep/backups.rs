@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::routing::{delete, get, post};
 use http::StatusCode;
 use serde::Deserialize;
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::backup::{
     BackupList, BackupRequest, BackupTarget, NewTarget, SavedBackup, StateBackupRequest, TargetPassword, TargetSummary,
 };

@@ -31,7 +31,7 @@ pub(super) fn routes() -> Router<App> {
 
 /// `GET /skep/follows`: the followed stacks, each with its last commit and what became of it.
 async fn list(app: App) -> Result<Json<Vec<Following>>, ApiError> {
-    Ok(Json(follow::list(&*app.control()?.current_state().await?)))
+    Ok(Json(follow::list(&app.control()?.current_state().await?)))
 }
 
 /// `POST /skep/follows/{stack}`: deploys each new commit of a repository (`skep stack follow`).
@@ -71,7 +71,7 @@ async fn retry(
 
 /// `GET /skep/follows/{stack}/settings`: the names of the stack's variables, and its approved rights.
 async fn show_settings(app: App, Path(stack): Path<String>) -> Result<Json<Settings>, ApiError> {
-    Ok(Json(settings::show(&*app.control()?.current_state().await?, &stack)?))
+    Ok(Json(settings::show(&app.control()?.current_state().await?, &stack)?))
 }
 
 /// `POST /skep/follows/{stack}/settings`: changes the stack's variables and rights.
@@ -91,7 +91,7 @@ async fn hook(app: App, Path(stack): Path<String>, headers: HeaderMap, body: Bod
         || ApiError::unauthorized("the request is not signed with the secret that `skep stack follow` printed");
     let control = app.control()?;
     let header = |name: &str| headers.get(name)?.to_str().ok();
-    let mut verifier = Verifier::of(&*control.state(), &stack, header).ok_or_else(refusal)?;
+    let mut verifier = Verifier::of(&control.state(), &stack, header).ok_or_else(refusal)?;
     let mut parts = body.into_data_stream();
     let mut bytes = 0;
     while let Some(part) = parts.next().await {

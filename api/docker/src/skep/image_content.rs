@@ -14,7 +14,7 @@ use crate::error::ApiError;
 use crate::extract::{Json, Query};
 use crate::state::Local;
 
-/// Headers of an answer about an image: the fields of [`skep_backend::remote::NodeImage`] and [`SharedManifest`].
+/// Headers of an answer about an image: the fields of [`skep_control::remote::NodeImage`] and [`SharedManifest`].
 pub(crate) const ADDRESS: &str = "x-skep-images-at";
 pub(crate) const IS_PULLING: &str = "x-skep-pulling";
 pub(crate) const INDEX: &str = "x-skep-index";

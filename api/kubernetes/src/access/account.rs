@@ -1,8 +1,9 @@
 //! Access to one namespace: a service account with a binding there.
 
 use serde_json::{Value, json};
-use skep_backend::stacks::Draft;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_proto::ControlError;
 use skep_proto::model::kube::pod_security::Policy;
 use skep_proto::model::kube::token::{Claims, ISSUER, user};
 use skep_proto::model::role::Role;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
 

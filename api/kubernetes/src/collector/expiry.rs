@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::{Document, Timestamp};
 
 use super::Plan;

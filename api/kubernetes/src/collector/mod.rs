@@ -14,8 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner, Step};
-use skep_backend::state::ClusterState;
 use skep_proto::model::{Document, DocumentId, Timestamp, Version};
 
 use crate::custom::CLEANUP;
@@ -25,6 +23,8 @@ use crate::options::Propagation;
 use crate::view::World;
 use deletion::{Deletion, lingers};
 use owners::Owner;
+use skep_core::stacks::{Action, Failure, StackPlan, StackPlanner, Step};
+use skep_core::view::View;
 
 /// Steps of one plan. The rest follows in the next.
 const MAX_STEPS: usize = 1000;
@@ -57,7 +57,7 @@ struct Graph<'a> {
 
 impl StackPlanner for Collector {
     /// The whole cluster is one stack, since owners may be outside the namespace.
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
         let Plan { steps, pause } = self.collect(&World(Arc::clone(state)), state.now());
         let mut hasher = DefaultHasher::new();
         // Any plan with steps is due. A pause matters when it gets shorter than the one that is running.
@@ -65,7 +65,7 @@ impl StackPlanner for Collector {
         (!steps.is_empty() || pause.is_some()).then(|| (String::new(), hasher.finish())).into_iter().collect()
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, _: &str, now: Timestamp) -> StackPlan {
+    fn plan(&self, state: &Arc<View>, _: &str, now: Timestamp) -> StackPlan {
         let Plan { steps, pause } = self.collect(&World(Arc::clone(state)), now);
         let mut steps: Vec<_> = steps.into_values().take(MAX_STEPS).collect();
         // Neighbours of one kind are executed together.
@@ -76,7 +76,7 @@ impl StackPlanner for Collector {
     }
 
     /// An object that stays shows its finalizers.
-    fn report(&self, _: &Arc<dyn ClusterState>, _: &str, _: &[Failure], _: Timestamp) -> Vec<Action> {
+    fn report(&self, _: &Arc<View>, _: &str, _: &[Failure], _: Timestamp) -> Vec<Action> {
         Vec::new()
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the owner that a reference names.
 
 use serde_json::Value;
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::Document;
 
 use super::{Graph, deletion};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_manifest::kube::ROOTS_CONFIG_MAP as NAME;
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
@@ -24,7 +24,7 @@ pub fn is_own(object: &Value) -> bool {
 }
 
 pub fn plan(world: &World, plan: &mut Plan) {
-    if !access::is_on(&*world.0) {
+    if !access::is_on(&world.0) {
         return;
     }
     let Some(cluster) = world.0.cluster() else { return };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::kube::backends::{Frontend, Location, WrittenAddress};
 use skep_proto::model::kube::namespace::{

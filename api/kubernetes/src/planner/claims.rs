@@ -1,7 +1,7 @@
 //! Stores the claims of the members of StatefulSets, and the generation of every claim's volume.
 
 use serde_json::Value;
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
 

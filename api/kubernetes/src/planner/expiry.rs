@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::{Document, TaskState, Timestamp};
 
 use super::inputs::Inputs;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::{Document, Service, ServiceId};
 

@@ -1,6 +1,6 @@
 //! Stops the pods of a namespace while a restore replaces their data, and starts them with the images of that data.
 
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::ServiceSpec;
 
 use super::inputs::Inputs;

@@ -32,9 +32,6 @@ use std::time::Duration;
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
-use skep_backend::ControlError;
-use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
-use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::stack::points::Points;
@@ -46,7 +43,10 @@ pub use inputs::{HELM_RELEASE, Inputs, read_shared};
 pub use plan::plan;
 pub use problems::{AwaitedData, awaited_data};
 pub use revisions::missing as missing_revision;
-pub use skep_backend::stacks::Step;
+pub use skep_core::stacks::Step;
+use skep_core::stacks::{Action, Failure, StackPlan, StackPlanner};
+use skep_core::view::View;
+use skep_proto::ControlError;
 
 use crate::metadata::Metadata;
 use crate::view::World;
@@ -56,7 +56,7 @@ use crate::view::origin::Origin;
 pub struct Manifests;
 
 impl StackPlanner for Manifests {
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
         fingerprints(&World(Arc::clone(state)))
     }
 
@@ -65,7 +65,7 @@ impl StackPlanner for Manifests {
         Duration::from_millis(150)
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, namespace: &str, now: Timestamp) -> StackPlan {
+    fn plan(&self, state: &Arc<View>, namespace: &str, now: Timestamp) -> StackPlan {
         let world = World(Arc::clone(state));
         let inputs = Inputs::of(&world, namespace);
         let plan::Plan { mut steps, waiting } = plan(&inputs);
@@ -78,13 +78,7 @@ impl StackPlanner for Manifests {
     }
 
     /// Stores refusals for their workloads, so that `kubectl describe` shows them on every manager.
-    fn report(
-        &self,
-        state: &Arc<dyn ClusterState>,
-        namespace: &str,
-        failures: &[Failure],
-        _: Timestamp,
-    ) -> Vec<Action> {
+    fn report(&self, state: &Arc<View>, namespace: &str, failures: &[Failure], _: Timestamp) -> Vec<Action> {
         // After these, a concurrent write has won, and the next plan covers the remainder.
         let lasts = |f: &&Failure| !matches!(f.error, ControlError::NotFound { .. } | ControlError::NameConflict(_));
         let world = World(Arc::clone(state));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::document::Stored;
 use skep_proto::model::kube::backends::Listener;
 use skep_proto::model::kube::namespace::Namespace;

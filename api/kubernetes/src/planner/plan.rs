@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::Step;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::Step;
 use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::labels::{APPLIED_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL};
@@ -263,7 +263,7 @@ impl Plan {
             self.steps.extend(files::unused(inputs, is_of_stack));
             let releases = inputs.world.0.documents(&Kind::Release.prefix()).into_iter();
             let releases = releases.filter(|one| crate::view::meta::dns_label(one.namespace()) == inputs.namespace);
-            let releases = releases.filter_map(|document| StoredRelease::read(&*inputs.world.0, document).ok());
+            let releases = releases.filter_map(|document| StoredRelease::read(&inputs.world.0, document).ok());
             self.steps.extend(releases.filter(|one| one.release.specs.is_some()).map(|one| one.without_specs()));
             self.steps.extend(unused_networks(inputs, is_of_stack));
         }

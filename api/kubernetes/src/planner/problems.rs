@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::ClusterState;
+use skep_core::stacks::{Draft, Step};
+use skep_core::view::View;
 use skep_manifest::ProblemKind;
 use skep_manifest::kube::objects::{Finding, Read};
 use skep_proto::model::Document;
@@ -72,7 +72,7 @@ pub struct AwaitedData {
 }
 
 /// Reads all manifests of the namespace. Empty if one of them cannot be read.
-pub fn awaited_data(state: &Arc<dyn ClusterState>, namespace: &str) -> Vec<AwaitedData> {
+pub fn awaited_data(state: &Arc<View>, namespace: &str) -> Vec<AwaitedData> {
     let world = World(Arc::clone(state));
     let inputs = Inputs::of(&world, namespace);
     if inputs.unreadable.is_some() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::labels::DOCUMENT_LABEL;
 use skep_proto::model::document::{Cause, Kind, Stored};
 use skep_proto::model::route::ingress::IngressRoutes;

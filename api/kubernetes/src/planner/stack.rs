@@ -1,7 +1,7 @@
 //! Adds the pods, Services and policies of `skep apply` to what nodes are sent of a namespace.
 
 use ipnet::Ipv4Net;
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::Document;
 use skep_proto::model::document::Kind;
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
@@ -53,7 +53,7 @@ impl Plan {
 /// `docker stack rm` removes services and revisions, but not the document. An apply writes its revision first.
 fn is_used(world: &World, applied: &AppliedPods) -> bool {
     applied.workloads.iter().any(|workload| world.0.service_named(&workload.service).is_some())
-        || skep_backend::release::has_history(&*world.0, &applied.stack)
+        || skep_core::release::has_history(&world.0, &applied.stack)
 }
 
 /// For each namespace with applied pods, a number that changes with what [`Plan::add_applied`] reads of them.

@@ -3,7 +3,7 @@ mod unreadable;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use skep_backend::release::{Field, as_configs, has_history};
+use skep_core::release::{Field, as_configs, has_history};
 use skep_proto::model::ServiceMode;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::stack::packed::Specs;
@@ -89,7 +89,7 @@ fn a_preferred_anti_affinity_is_stored_with_the_namespace_and_not_in_the_spec() 
 
 #[test]
 fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
-    use skep_backend::stacks::{Draft, Step};
+    use skep_core::stacks::{Draft, Step};
     use skep_proto::model::secret::SecretData;
     use skep_proto::model::{Annotations, ConfigSpec, Document, NetworkSpec, SecretSpec};
 
@@ -106,7 +106,7 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
             templating: None,
         }));
         cluster.apply(Step::CreateNetwork(NetworkSpec { annotations: named, ..NetworkSpec::default() }));
-        let config = as_configs::for_new(stack.as_bytes(), &*cluster.world().0);
+        let config = as_configs::for_new(stack.as_bytes(), &cluster.world().0);
         let specs = Some(Specs { packed: Field::Specs.pack(stack, 1, b"x").0, config });
         cluster.apply(Step::Put(Draft::create(stack, "1", &Release { specs, ..Release::default() })));
     }
@@ -121,7 +121,7 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     left.extend(state.configs().iter().map(|found| found.spec.annotations.name.clone()));
     left.extend(state.networks().iter().map(|found| found.spec.annotations.name.clone()));
     assert_eq!(left, ["other"; 3]);
-    assert_eq!(["shop", "other"].map(|stack| has_history(&*state, stack)), [false, true]);
+    assert_eq!(["shop", "other"].map(|stack| has_history(&state, stack)), [false, true]);
     assert_eq!(state.documents(""), state.documents(&Kind::Release.prefix()));
 }
 

@@ -9,7 +9,7 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::TaskId;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::token;
@@ -80,7 +80,7 @@ impl Rule {
 
 impl Account {
     /// `None` once the task has ended, or while its account does not exist.
-    pub fn of_task(state: &dyn ClusterState, task: TaskId) -> Option<Self> {
+    pub fn of_task(state: &View, task: TaskId) -> Option<Self> {
         let task = state.task(task).filter(|task| !task.status.state.is_terminal())?;
         let PodDetails { namespace, account, .. } = PodDetails::of_task(&task.spec)?;
         let exists =

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 use serde_json::Value;
-use skep_backend::ControlError;
-use skep_backend::namespace_objects::Review;
+use skep_core::namespace_objects::Review;
 use skep_manifest::kube::IngressGuard;
+use skep_proto::ControlError;
 use skep_proto::model::{Document, Labels};
 
 use super::{Object, is_transient, items, listed, restore, text};

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use skep_backend::ControlError;
-use skep_backend::namespace_objects::{NamespaceObjects, Review, SavedObjects};
-use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
+use skep_core::namespace_objects::{NamespaceObjects, Review, SavedObjects};
+use skep_core::stacks::Step;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::{Document, Timestamp};
 
 use crate::collector::roots;
@@ -40,7 +40,7 @@ struct Object<'a> {
 
 impl NamespaceObjects for Recovery {
     /// Helm refuses to upgrade a release that was restored as pending.
-    fn is_changing(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> bool {
+    fn is_changing(&self, state: &Arc<View>, namespace: &str) -> bool {
         let is_pending = |secret: Value| {
             secret["type"] == HELM_RELEASE && text(&secret["metadata"]["labels"]["status"]).starts_with("pending-")
         };
@@ -50,13 +50,13 @@ impl NamespaceObjects for Recovery {
             .any(|one| state.now().since(one.meta.updated_at) < HELM_TIMEOUT && is_pending(meta::content(one)))
     }
 
-    fn save(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> Result<Option<SavedObjects>, ControlError> {
+    fn save(&self, state: &Arc<View>, namespace: &str) -> Result<Option<SavedObjects>, ControlError> {
         check_active(&world(state), namespace)?;
         save::objects(&world(state), namespace).map_err(|error| ControlError::FailedPrecondition(error.to_string()))
     }
 
     /// Controllers write other objects all the time, so these must not repeat a backup.
-    fn has_changed(&self, [before, after]: [&Arc<dyn ClusterState>; 2], namespace: &str, moment: Timestamp) -> bool {
+    fn has_changed(&self, [before, after]: [&Arc<View>; 2], namespace: &str, moment: Timestamp) -> bool {
         let kinds = ["Deployment", "StatefulSet", "Secret"].map(known);
         let all = kinds.into_iter().flat_map(|kind| world(after).documents(kind, Some(namespace)));
         all.filter(|document| document.meta.updated_at <= moment)
@@ -64,12 +64,12 @@ impl NamespaceObjects for Recovery {
             .any(|document| document.resource() != "secrets" || meta::content(&document)["type"] == HELM_RELEASE)
     }
 
-    fn check(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<(), ControlError> {
+    fn check(&self, state: &Arc<View>, saved: &SavedObjects) -> Result<(), ControlError> {
         check_active(&world(state), &saved.namespace)?;
         guards::check_pod_security(&world(state), &saved.namespace, &parse(saved)?)
     }
 
-    fn review(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<Review, ControlError> {
+    fn review(&self, state: &Arc<View>, saved: &SavedObjects) -> Result<Review, ControlError> {
         self.check(state, saved)?;
         let world = world(state);
         let objects = parse(saved)?;
@@ -80,14 +80,14 @@ impl NamespaceObjects for Recovery {
 
     fn restore(
         &self,
-        state: &Arc<dyn ClusterState>,
+        state: &Arc<View>,
         saved: &SavedObjects,
         kept: &BTreeSet<String>,
     ) -> Result<Vec<Step>, ControlError> {
         Ok(restore::steps(&world(state), saved, parse(saved)?, kept))
     }
 
-    fn is_planned(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> bool {
+    fn is_planned(&self, state: &Arc<View>, namespace: &str) -> bool {
         plan(&Inputs::of(&world(state), namespace)).steps.is_empty()
     }
 }
@@ -144,7 +144,7 @@ fn listed<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
     (!names.is_empty()).then(|| skep_proto::text::listed(&names, "and"))
 }
 
-fn world(state: &Arc<dyn ClusterState>) -> World {
+fn world(state: &Arc<View>) -> World {
     World(Arc::clone(state))
 }
 

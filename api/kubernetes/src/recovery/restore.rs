@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use skep_backend::namespace_objects::SavedObjects;
-use skep_backend::stacks::{Draft, Step};
+use skep_core::namespace_objects::SavedObjects;
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta, Version};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use skep_backend::namespace_objects::{SavedObject, SavedObjects};
+use skep_core::namespace_objects::{SavedObject, SavedObjects};
 use skep_manifest::kube::claim_generation;
 use skep_proto::model::Document;
 use skep_proto::model::document::Unreadable;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use skep_backend::BoxDuplex;
 use skep_backend::engine::Attached;
-use skep_backend::remote::Terminal;
-use skep_backend::{BoxDuplex, RemoteEngines};
+use skep_control::RemoteEngines;
+use skep_control::remote::Terminal;
 use skep_proto::model::engine::ExecConfig;
 use skep_proto::model::{ContainerId, NodeId};
 

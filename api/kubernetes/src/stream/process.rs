@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use futures_util::future::maybe_done;
 use serde_json::{Value, json};
 use skep_backend::engine::{Attached, TerminalSize};
-use skep_backend::remote::Terminal;
+use skep_control::remote::Terminal;
 use skep_operations::stream_end::finish_input;
 use skep_proto::model::engine::OutputStream;
 use tokio::io::AsyncWriteExt;

@@ -21,7 +21,7 @@ pub type Holders = BTreeMap<Ipv4Addr, String>;
 impl World {
     /// `None` if the cluster's pools have no room.
     pub fn pod_subnet(&self) -> Option<Ipv4Net> {
-        skep_backend::pod_network::subnet(&*self.0)
+        skep_core::pod_network::subnet(&self.0)
     }
 
     /// Why no Service may lead to an address. The cluster's own range has the tasks of all networks.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_backend::stacks::Draft;
+use skep_core::stacks::Draft;
 use skep_manifest::kube::{claim_generation, claim_volume};
 use skep_proto::model::Document;
 use skep_proto::model::document::records::ClaimRecord;

@@ -43,20 +43,20 @@ pub mod workload;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skep_backend::state::ClusterState;
 use skep_proto::model::{Document, NodeState, Service, Task};
 
 use crate::kinds::{self, Class, Kind};
 use crate::rbac;
 use crate::selector::Selector;
 use origin::{Origin, service_names};
+use skep_core::view::View;
 
 /// The namespace of the nodes' leases.
 pub const LEASES: &str = "kube-node-lease";
 
 /// One version of the state.
 #[derive(Clone)]
-pub struct World(pub Arc<dyn ClusterState>);
+pub struct World(pub Arc<View>);
 
 impl World {
     pub fn document(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Document>> {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skep_backend::state::{Changed, ObjectId};
+use skep_control::state::{Changed, ObjectId};
 use skep_proto::model::{Document, DocumentId, NodeId, ServiceId, TaskId};
 
 use crate::kinds::{self, Kind, known};

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
-use skep_backend::state::{Changed, DocumentChange};
+use skep_control::state::Changed;
+use skep_core::store::DocumentChange;
 use skep_proto::model::Document;
 
 use super::affected::Affected;

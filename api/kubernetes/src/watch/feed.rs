@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use skep_backend::ControlPlane;
-use skep_backend::state::{Changed, ClusterState, Followed, ObjectId};
+use skep_control::ControlPlane;
+use skep_control::state::{Changed, Followed, ObjectId};
+use skep_core::view::View;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,7 +29,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The differences between two versions.
 pub struct FeedUpdate {
-    pub state: Arc<dyn ClusterState>,
+    pub state: Arc<View>,
     pub entries: Vec<Entry>,
 }
 
@@ -38,7 +39,7 @@ pub struct Feeds(Arc<Mutex<HashMap<String, Feed>>>);
 
 struct Feed {
     steps: broadcast::Sender<Arc<FeedUpdate>>,
-    latest: Arc<dyn ClusterState>,
+    latest: Arc<View>,
     /// What changed with each version, oldest first, after the version `since`.
     recent: VecDeque<(u64, Arc<Changed>)>,
     since: u64,
@@ -46,7 +47,7 @@ struct Feed {
 
 /// A subscription to a feed: its current version and the following steps.
 pub struct Joined {
-    pub state: Arc<dyn ClusterState>,
+    pub state: Arc<View>,
     pub steps: broadcast::Receiver<Arc<FeedUpdate>>,
 }
 
@@ -86,13 +87,7 @@ impl Feeds {
 
     /// Publishes a new version with its differences. `entries` is `None` if there was no watcher to compute them for. If one
     /// has joined since, nothing is published and the result is false: the caller must compute them.
-    fn publish(
-        &self,
-        kind: &Kind,
-        changed: &Arc<Changed>,
-        state: &Arc<dyn ClusterState>,
-        entries: Option<Vec<Entry>>,
-    ) -> bool {
+    fn publish(&self, kind: &Kind, changed: &Arc<Changed>, state: &Arc<View>, entries: Option<Vec<Entry>>) -> bool {
         let mut feeds = self.lock();
         let Some(feed) = feeds.get_mut(&name(kind)) else { return true };
         if entries.is_none() && feed.steps.receiver_count() > 0 {
@@ -131,7 +126,7 @@ fn name(kind: &Kind) -> String {
 }
 
 /// Whether the definition of a custom kind is gone or has another spec. Clients then watch again.
-fn is_outdated(kind: &Kind, changed: &Changed, state: &dyn ClusterState) -> bool {
+fn is_outdated(kind: &Kind, changed: &Changed, state: &View) -> bool {
     let Some(definition) = kind.custom().map(CustomKind::definition) else { return false };
     let is_touched =
         !matches!(changed, Changed::Some(objects) if !objects.contains(&ObjectId::Document(definition.id)));
@@ -176,7 +171,7 @@ async fn run(feeds: Feeds, kind: Kind, caller: Arc<dyn Caller>, Followed { mut s
             };
             feeds.publish(kind, &changed, &state, Some(entries));
         }
-        if is_outdated(kind, &changed, &*state) {
+        if is_outdated(kind, &changed, &state) {
             break;
         }
         // So that watchers never take more than half of one CPU. Changes gather meanwhile.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use tokio::time::Instant;
 
 use crate::kinds::Kind;
 
-type State = Arc<dyn ClusterState>;
+type State = Arc<View>;
 
 /// How long a version is kept from which a watch can begin.
 const KEPT: Duration = Duration::from_secs(300);
@@ -25,26 +25,26 @@ pub struct History(Mutex<BTreeMap<u64, Kept>>);
 struct Kept {
     /// When it was last sent to a client.
     at: Instant,
-    state: Arc<dyn ClusterState>,
+    state: Arc<View>,
     /// The earliest version from which several events led to this one at once, by kind.
-    batches: HashMap<&'static str, Arc<dyn ClusterState>>,
+    batches: HashMap<&'static str, Arc<View>>,
 }
 
 impl History {
     /// Retains a version that is sent to a client.
-    pub fn keep(&self, state: &Arc<dyn ClusterState>) {
+    pub fn keep(&self, state: &Arc<View>) {
         self.change(state, |_| {});
     }
 
     /// As [`Self::keep`], unless watches of the kind begin from the log of changes alone.
-    pub fn keep_for(&self, kind: &Kind, state: &Arc<dyn ClusterState>) {
+    pub fn keep_for(&self, kind: &Kind, state: &Arc<View>) {
         if !kind.is_plain() {
             self.keep(state);
         }
     }
 
     /// Retains the two ends of several events. A client that is cut off between them continues from the earlier one.
-    pub fn keep_batch(&self, kind: &'static str, from: &Arc<dyn ClusterState>, to: &Arc<dyn ClusterState>) {
+    pub fn keep_batch(&self, kind: &'static str, from: &Arc<View>, to: &Arc<View>) {
         self.change(to, |kept| {
             if kept.batches.get(kind).is_none_or(|known| known.index() > from.index()) {
                 kept.batches.insert(kind, Arc::clone(from));
@@ -52,7 +52,7 @@ impl History {
         });
     }
 
-    fn change(&self, state: &Arc<dyn ClusterState>, change: impl FnOnce(&mut Kept)) {
+    fn change(&self, state: &Arc<View>, change: impl FnOnce(&mut Kept)) {
         let mut all = self.lock();
         let now = Instant::now();
         let new = || Kept { at: now, state: Arc::clone(state), batches: HashMap::new() };
@@ -65,7 +65,7 @@ impl History {
         }
     }
 
-    pub fn at(&self, index: u64) -> Option<Arc<dyn ClusterState>> {
+    pub fn at(&self, index: u64) -> Option<Arc<View>> {
         self.lock().get(&index).map(|kept| Arc::clone(&kept.state))
     }
 

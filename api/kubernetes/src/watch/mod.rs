@@ -26,8 +26,6 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::{HeaderValue, Response, header};
 use serde_json::json;
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
 use skep_proto::model::{Clock, Document};
 
 use tokio::sync::broadcast::error::RecvError;
@@ -47,6 +45,8 @@ use crate::view::{Key, LEASES, World};
 use crate::webhook::{Caller, conversion};
 use delta::{Entry, Object};
 use feed::{FeedUpdate, Joined};
+use skep_control::ControlPlane;
+use skep_core::view::View;
 
 /// Interval between bookmarks, which keep an idle watcher from falling behind.
 const BOOKMARK: Duration = Duration::from_secs(30);
@@ -127,7 +127,7 @@ pub async fn computed<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 's
 
 impl Watcher {
     /// The existing objects, as events.
-    async fn list(self: Arc<Self>, state: &Arc<dyn ClusterState>) -> Result<BoxStream<'static, Bytes>, Refusal> {
+    async fn list(self: Arc<Self>, state: &Arc<View>) -> Result<BoxStream<'static, Bytes>, Refusal> {
         let watcher = Arc::clone(&self);
         let world = World(Arc::clone(state));
         let documents = || world.documents(&self.kind, self.namespace.as_deref());
@@ -152,7 +152,7 @@ impl Watcher {
     }
 
     /// The events after the version that the client has.
-    async fn since(&self, from: u64, now: &Arc<dyn ClusterState>) -> Result<Vec<Bytes>, Refusal> {
+    async fn since(&self, from: u64, now: &Arc<View>) -> Result<Vec<Bytes>, Refusal> {
         if self.kind.is_plain() {
             let world = World(Arc::clone(now));
             let kind = conversion::of_changes(&*self.shared.caller, &world, &self.kind, from.saturating_sub(1)).await?;
@@ -192,13 +192,7 @@ impl Watcher {
     }
 
     /// The events that the differences of two versions produce for this watcher, with versions of at least `least`.
-    fn events(
-        &self,
-        entries: &[Entry],
-        old: &Arc<dyn ClusterState>,
-        new: &Arc<dyn ClusterState>,
-        least: u64,
-    ) -> Vec<Bytes> {
+    fn events(&self, entries: &[Entry], old: &Arc<View>, new: &Arc<View>, least: u64) -> Vec<Bytes> {
         let mut found: Vec<(&str, &Object, u64)> = Vec::new();
         for Entry { key, version, before, after, .. } in entries {
             let [before, after] =
@@ -294,7 +288,7 @@ impl Watcher {
         }
     }
 
-    fn bookmark(&self, state: &Arc<dyn ClusterState>, ends_initial: bool) -> Bytes {
+    fn bookmark(&self, state: &Arc<View>, ends_initial: bool) -> Bytes {
         let mut metadata = json!({"resourceVersion": state.index().to_string(), "creationTimestamp": null});
         if ends_initial {
             // Without it clients that asked for initial events wait until their timeout.

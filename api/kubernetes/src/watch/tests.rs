@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skep_backend::state::{Changed, ObjectId};
+use skep_control::state::{Changed, ObjectId};
 use skep_proto::model::Timestamp;
 use skep_proto::model::role::Role;
 
@@ -13,7 +13,7 @@ use crate::view::key;
 /// What a client knows from the events of a watch.
 pub struct Picture {
     watcher: Watcher,
-    state: Arc<dyn ClusterState>,
+    state: Arc<View>,
     objects: BTreeMap<Key, Value>,
 }
 
@@ -72,8 +72,8 @@ impl Picture {
 }
 
 /// The changes that the manager would report.
-fn changes(old: &Arc<dyn ClusterState>, new: &Arc<dyn ClusterState>) -> BTreeSet<ObjectId> {
-    let objects = |state: &Arc<dyn ClusterState>| {
+fn changes(old: &Arc<View>, new: &Arc<View>) -> BTreeSet<ObjectId> {
+    let objects = |state: &Arc<View>| {
         let mut all: BTreeMap<ObjectId, u64> = BTreeMap::new();
         all.extend(state.documents("").iter().map(|d| (ObjectId::Document(d.id), d.meta.version.0)));
         all.extend(state.services().iter().map(|s| (ObjectId::Service(s.id), s.meta.version.0)));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::role::Role;
 use skep_proto::model::{Document, NodeState, ServiceId, Task, TaskState};
 

@@ -1,7 +1,7 @@
 //! What the account of one namespace may take of the cluster's hosts, ports and volumes: what a stack's token may.
 
 use serde_json::Value;
-use skep_backend::ownership::{Claim, Copies, Owners};
+use skep_core::ownership::{Claim, Copies, Owners};
 use skep_proto::command_line::quote;
 use skep_proto::model::route::RouteAddress;
 use skep_proto::model::service::{PortConfig, PublishMode};
@@ -42,7 +42,7 @@ pub fn check(
     if added.is_empty() {
         return Ok(());
     }
-    let owners = Owners::new(&*world.0, &namespace);
+    let owners = Owners::new(&world.0, &namespace);
     let approved = world.0.stack(&namespace).map(|stack| stack.rights).unwrap_or_default();
     let mut denials =
         added.iter().filter_map(|claim| owners.judge(claim).err()).filter(|denial| !denial.right.is_in(&approved));
@@ -96,7 +96,7 @@ impl Uses {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_proto::model::stack::{NAME, Stack};
 
     use super::*;

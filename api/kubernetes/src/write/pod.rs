@@ -1,7 +1,7 @@
 //! Rules for writes of pods. A bare pod is stored whole; a write to a workload's pod goes to its record.
 
 use serde_json::{Value, json};
-use skep_backend::stacks::Draft;
+use skep_core::stacks::Draft;
 use skep_proto::model::Document;
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::kube::record::PodRecord;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use skep_backend::ControlPlane;
-use skep_backend::control::Resolve;
-use skep_backend::control::{ControlError, ServiceUpdate};
-use skep_backend::stacks::Draft;
+use skep_control::ControlPlane;
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::{Draft, Resolve};
 use skep_operations::Backend;
+use skep_proto::ControlError;
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
 use tokio::time::{Instant, sleep};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use skep_backend::Swarm;
-use skep_backend::state::ClusterState;
+use skep_control::Swarm;
+use skep_core::view::View;
 use skep_proto::model::{DocumentId, Timestamp};
 
 use crate::Backend;
@@ -26,20 +26,20 @@ pub struct Credential {
 
 impl Credential {
     /// `state` is the version in which the client was authenticated.
-    pub fn new(backend: &Backend, state: &dyn ClusterState, paths: &[&str], expires: Option<Timestamp>) -> Self {
+    pub fn new(backend: &Backend, state: &View, paths: &[&str], expires: Option<Timestamp>) -> Self {
         let swarm = Arc::clone(&backend.swarm);
         let clock = Arc::clone(&backend.clock);
         let terms = Terms::new(state, paths, expires);
-        let holds = Arc::new(move || swarm.control().is_ok_and(|control| terms.hold(&*control.state(), clock())));
+        let holds = Arc::new(move || swarm.control().is_ok_and(|control| terms.hold(&control.state(), clock())));
         Self { holds, confirmed_by: Some(Arc::clone(&backend.swarm)) }
     }
 
     /// Also ends when the state no longer meets a condition.
     #[must_use]
-    pub fn and(self, backend: &Backend, holds: impl Fn(&dyn ClusterState) -> bool + Send + Sync + 'static) -> Self {
+    pub fn and(self, backend: &Backend, holds: impl Fn(&View) -> bool + Send + Sync + 'static) -> Self {
         let swarm = Arc::clone(&backend.swarm);
         let first = self.holds;
-        let holds = Arc::new(move || first() && swarm.control().is_ok_and(|control| holds(&*control.state())));
+        let holds = Arc::new(move || first() && swarm.control().is_ok_and(|control| holds(&control.state())));
         Self { holds, confirmed_by: self.confirmed_by }
     }
 
@@ -94,12 +94,12 @@ struct Terms {
 }
 
 impl Terms {
-    fn new(state: &dyn ClusterState, paths: &[&str], expires: Option<Timestamp>) -> Self {
+    fn new(state: &View, paths: &[&str], expires: Option<Timestamp>) -> Self {
         let with_id = |path: &&str| ((*path).to_owned(), state.document(path).map(|document| document.id));
         Self { documents: paths.iter().map(with_id).collect(), expires }
     }
 
-    fn hold(&self, state: &dyn ClusterState, now: Timestamp) -> bool {
+    fn hold(&self, state: &View, now: Timestamp) -> bool {
         self.expires.is_none_or(|expires| now < expires)
             && self.documents.iter().all(|(path, id)| state.document(path).is_some_and(|found| Some(found.id) == *id))
     }
@@ -112,7 +112,7 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_core::world::sample::Sample;
     use skep_proto::model::secret::SecretData;
 

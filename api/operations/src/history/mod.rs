@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_backend::EngineError;
+use skep_control::RemoteError;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch, MissingNode, Origin, thin};
 use skep_proto::model::{Node, NodeState, Task, Timestamp};
@@ -124,7 +126,7 @@ impl Backend {
     }
 
     /// This manager's own state: the history must also be readable while there is no leader.
-    fn state_for(&self, query: &HistoryQuery) -> Result<Arc<dyn ClusterState>, ControlError> {
+    fn state_for(&self, query: &HistoryQuery) -> Result<Arc<View>, ControlError> {
         query.check().map_err(ControlError::invalid_argument)?;
         Ok(self.control()?.state())
     }
@@ -157,7 +159,7 @@ fn refusal(error: EngineError) -> RemoteError {
 }
 
 /// Without a state the node may have had any task.
-fn missing(state: Option<&dyn ClusterState>, node: &Node, query: &HistoryQuery, error: &RemoteError) -> MissingNode {
+fn missing(state: Option<&View>, node: &Node, query: &HistoryQuery, error: &RemoteError) -> MissingNode {
     MissingNode {
         node_id: node.id.to_string(),
         node: node.description.hostname.clone(),
@@ -167,7 +169,7 @@ fn missing(state: Option<&dyn ClusterState>, node: &Node, query: &HistoryQuery, 
 }
 
 /// Whether the managers know a selected task on the node.
-fn has_selected_tasks(state: &dyn ClusterState, node: &Node, query: &HistoryQuery) -> bool {
+fn has_selected_tasks(state: &View, node: &Node, query: &HistoryQuery) -> bool {
     let query = for_node(query, node);
     let origin = |task: Task| {
         let service = state.service(task.service?)?;

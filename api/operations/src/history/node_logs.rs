@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt};
-use skep_backend::RemoteError;
 use skep_backend::engine::LogBatches;
+use skep_control::RemoteError;
 use skep_proto::model::Node;
 use skep_proto::model::history::{HistoryQuery, LogBatch};
 use tokio::sync::Semaphore;

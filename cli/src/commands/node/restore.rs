@@ -10,7 +10,7 @@ use skep_client::commands::backup_file;
 use skep_client::commands::backup_target::BucketFlags;
 use skep_client::commands::cluster::first_line;
 use skep_client::commands::volume::{backup, status};
-use skep_daemon::restore::{self, StateRepository, Target};
+use skep_daemon::restore::{self, RestoreTarget, StateRepository};
 use skep_io::task::boxed;
 use skep_proto::model::node::CLUSTER_PORT;
 use skep_proto::model::repository::Catalog;
@@ -74,7 +74,8 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
             repository.read(&found.id).await?
         }
     };
-    let message = restore::run(&state, Target { root: root.clone(), advertise: (advertise_addr, port).into() }).await?;
+    let message =
+        restore::run(&state, RestoreTarget { root: root.clone(), advertise: (advertise_addr, port).into() }).await?;
     println!("{message}\nStart the daemon with --root {}.", root.display());
     println!(
         "Backups resume when a former worker is back, or with `skep backup-target resume`; never run that in a drill."

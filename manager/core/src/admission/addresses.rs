@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::{Network, Service, ServiceSpec};
 
 use super::networks;

@@ -1,6 +1,6 @@
 //! Documents: objects that an API stores.
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::document::DOCUMENT_BYTES;
 use skep_proto::model::{Document, DocumentId, Version};
 

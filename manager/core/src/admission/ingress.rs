@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::network::INGRESS_VNI;
 use skep_proto::model::{Cluster, Meta, Network, NetworkId, NetworkSpec};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 
 use crate::store::{Object, Table};
 

@@ -1,6 +1,6 @@
 //! Checks names of objects.
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 
 /// Longest name of a service or network: a component of a DNS name (RFC 1035, section 2.3.4).
 const MAX_DNS_COMPONENT: usize = 63;

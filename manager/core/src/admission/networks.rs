@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::network::{INGRESS_VNI, LAST_VNI, VNI_OPTION};
 use skep_proto::model::{Meta, Network, NetworkId, NetworkSpec, addressing};
 

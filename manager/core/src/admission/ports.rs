@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::labels::DOCUMENT_LABEL;
 use skep_proto::model::service::{Endpoint, PortConfig, PublishMode};
 use skep_proto::model::{Dialect, Service, ServiceSpec};

@@ -1,6 +1,6 @@
 //! The store's refusals as errors of the API, in Docker's words.
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::TaskId;
 
 use crate::store::{Kind, RawId, Refusal};

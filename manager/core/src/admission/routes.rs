@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use sha2::{Digest, Sha256};
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::route::closed::ClosedRoute;

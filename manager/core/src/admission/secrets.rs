@@ -1,10 +1,9 @@
 //! New secrets and configs.
 
-use skep_cluster::ControlError;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{EMPTY_LABEL, TEMPLATE_DRIVER};
 use skep_proto::model::{Annotations, Config, ConfigId, ConfigSpec, Meta, Secret, SecretId, SecretSpec};
-use skep_proto::template;
+use skep_proto::{ControlError, template};
 
 use super::names;
 use crate::store::Change;

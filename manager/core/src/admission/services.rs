@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::Rng;
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
 use skep_proto::model::extensions::{Extensions, remove_marks};
 use skep_proto::model::kube::namespace::{POD_NETWORK, dns_label};

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use rand::Rng;
-use skep_cluster::ControlError;
-use skep_cluster::admission::ServiceUpdate;
-use skep_cluster::stacks::{Action, Step};
+use skep_proto::ControlError;
 use skep_proto::model::{ConfigId, Document, DocumentId, NetworkId, SecretId, ServiceId, ServiceSpec, Version};
 
 use super::refusal::to_control_error;
 use super::{documents, ingress, lookup, networks, secrets, services};
+use crate::admission::services::ServiceUpdate;
 use crate::orchestrator::clearance::Cause;
+use crate::stacks::{Action, Step};
 use crate::store::{Change, Group, Kind, State};
 
 /// Returns the changes of an action.

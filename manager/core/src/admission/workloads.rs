@@ -1,6 +1,6 @@
 //! The rules of Kubernetes objects that Docker's clients must respect too.
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::Document;
 
 /// Refuses to remove a workload whose controller has yet to clean up after it.

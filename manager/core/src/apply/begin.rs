@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::{Accepted, History, NewRelease, Proposal, Takeover};
-use skep_cluster::release::{
-    Earlier, Member, Replaced, STARTED, StoredRelease, beginnings, next_number, with_network_names,
-};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::Condition;
-use skep_proto::model::stack::plan::{Plan, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep};
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
+
+use crate::apply::{Accepted, History, NewRelease, Proposal, Takeover};
+use crate::release::{Earlier, Member, Replaced, STARTED, StoredRelease, beginnings, next_number, with_network_names};
+use crate::view::View;
 
 /// A release has the same number as its revision, unless it repeats that revision after a later one was removed.
 #[derive(Clone, Copy)]
@@ -26,7 +25,7 @@ pub struct Number {
 
 impl Number {
     /// `same` is the last revision, if the apply only repeats it.
-    pub fn of(state: &dyn ClusterState, stack: &str, history: &History, same: Option<u64>) -> Self {
+    pub fn of(state: &View, stack: &str, history: &History, same: Option<u64>) -> Self {
         let mut others = StoredRelease::all(state, stack);
         let next = next_number(state, stack);
         let is_first = history.next_number() == 1;
@@ -44,7 +43,7 @@ impl Number {
 }
 
 /// The open release that already does what an apply without changes asks for.
-pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u64> {
+pub fn running(state: &View, stack: &str, revision: u64) -> Option<u64> {
     let last = StoredRelease::all(state, stack).pop()?.release;
     (last.state == State::Running && last.revision == revision).then_some(last.number)
 }
@@ -55,7 +54,7 @@ pub fn release(
     accepted: &Accepted,
     number: Number,
     takeover: Takeover,
-    state: &dyn ClusterState,
+    state: &View,
     now: Timestamp,
 ) -> NewRelease {
     let unwritten = |name: &str| match Member::of(state, name, now) {
@@ -76,13 +75,13 @@ pub fn release(
     for step in &plan.steps {
         replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
         match step {
-            Step::MakeService { name, .. } => {
+            PlanStep::MakeService { name, .. } => {
                 release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Created)
             }
-            Step::ChangeService { name, .. } => {
+            PlanStep::ChangeService { name, .. } => {
                 release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Changed)
             }
-            Step::RemoveService { name, .. } => removed.push(name),
+            PlanStep::RemoveService { name, .. } => removed.push(name),
             _ => {}
         }
     }
@@ -97,7 +96,7 @@ pub fn release(
     let open = all.iter().filter(|one| one.release.state.is_open());
     for other in open.filter(|one| is_replaced(one) || one.release.services.keys().any(is_concerned)) {
         // A script may apply again as soon as it sees the tasks run.
-        let is_serving = state.release_status(other, now.after(STARTED)).is_serving;
+        let is_serving = crate::release::status::of_release(state, other, now.after(STARTED)).is_serving;
         if !is_replaced(other) {
             release.supersedes.insert(other.release.number, is_serving);
         }
@@ -145,7 +144,7 @@ pub fn release(
 }
 
 /// See [`Release::one_offs`]. A file does not say which services run only once, so their past runs decide.
-fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn ClusterState) -> BTreeSet<String> {
+fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &View) -> BTreeSet<String> {
     let mut present = state.services();
     present.retain(|one| one.spec.annotations.is_of(&plan.stack));
     // A first release has nothing to undo, and fails with any of its services.
@@ -200,21 +199,21 @@ fn program(spec: &ServiceSpec) -> Option<Program<'_>> {
     Some(Program { repository, command: &container.command, args: &container.args })
 }
 
-fn is_running(service: &Service, state: &dyn ClusterState) -> bool {
+fn is_running(service: &Service, state: &View) -> bool {
     !super::one_offs::has_completed(service, state)
         && !service.spec.mode.is_job()
         && state.rollout(service, state.now()).ready > 0
 }
 
-fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
+fn earlier(step: &PlanStep, state: &View) -> Option<Replaced> {
     let (name, earlier) = match step {
-        Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
+        PlanStep::ChangeService { name, .. } | PlanStep::RemoveService { name, .. } => {
             let service = state.service_named(name)?;
             let spec = Box::new(with_network_names(&service.spec, state));
             let has_completed = super::one_offs::has_completed(&service, state);
             (name, Earlier::Service { spec, has_completed, was_running: is_running(&service, state) })
         }
-        Step::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
+        PlanStep::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
         _ => return None,
     };
     Some(Replaced { name: name.clone(), earlier })

@@ -16,7 +16,7 @@ use skep_wire::convert::encode;
 
 use super::{Base64, FileContent};
 use crate::stacks::{Draft, Step};
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// Marks a service that a rollback writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct Restore {
 
 /// The wanted state of one object.
 #[derive(Clone)]
-pub struct Change {
+pub struct ApplyChange {
     pub name: String,
     pub wanted: Object,
     pub restore: Option<Restore>,
@@ -66,7 +66,7 @@ pub enum Outdated {
     Unreadable(#[from] Unreadable),
 }
 
-impl Change {
+impl ApplyChange {
     pub fn new(name: impl Into<String>, wanted: Object) -> Self {
         Self { name: name.into(), wanted, restore: None }
     }
@@ -107,7 +107,7 @@ impl Change {
     ///
     /// # Errors
     /// If the change no longer fits the state.
-    pub fn step(&self, state: &dyn ClusterState) -> Result<Option<Step>, Outdated> {
+    pub fn step(&self, state: &View) -> Result<Option<Step>, Outdated> {
         let name = &self.name;
         let put = |path: String, content: SecretData| {
             let stored = state.document(&path);

@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use skep_cluster::apply::History;
-use skep_cluster::stack_storage;
-use skep_cluster::state::ClusterState;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::plan::{Loss, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
+
+use crate::apply::History;
+use crate::stack_storage;
+use crate::view::View;
 
 /// Why the apply would turn a stack into another one. `--force` overrides this.
 pub fn refusal(wanted: &Wanted, history: &History) -> Option<Refusal> {
@@ -27,7 +28,7 @@ pub fn refusal(wanted: &Wanted, history: &History) -> Option<Refusal> {
 }
 
 /// The storage of other stacks that an environment would begin to use.
-pub fn shared_storage(wanted: &Wanted, state: &dyn ClusterState) -> Result<Vec<Loss>, Unreadable> {
+pub fn shared_storage(wanted: &Wanted, state: &View) -> Result<Vec<Loss>, Unreadable> {
     let Some(environment) = wanted.environment() else { return Ok(Vec::new()) };
     let known = stack_storage::known(state, &wanted.name)?.entries;
     let others = stack_storage::of_others(state, &wanted.name);

@@ -7,7 +7,7 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Annotations, FileKind, Labels, SecretId};
 
 use super::Base64;
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// A secret or config without its name.
 #[derive(Clone, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct File {
     data: SecretData,
 }
 
-pub fn files(state: &dyn ClusterState) -> Vec<File> {
+pub fn files(state: &View) -> Vec<File> {
     let file = |kind, id, annotations: &Annotations, templating: &Option<Driver>, data| {
         let template = templating.as_ref().map(|driver| driver.name.clone()).filter(|name| !name.is_empty());
         let data = SecretData(data);
@@ -54,7 +54,7 @@ impl File {
         (self.kind == FileKind::Config).then_some(&self.data.0)
     }
 
-    pub fn has(&self, content: &FileContent, state: &dyn ClusterState) -> bool {
+    pub fn has(&self, content: &FileContent, state: &View) -> bool {
         let data = content.data.0.as_slice();
         self.template == content.template_driver
             && self.content().map_or_else(|| state.has_secret_content(self.id, data), |own| own == data)

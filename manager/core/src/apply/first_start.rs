@@ -1,7 +1,7 @@
 //! Variables that well-known images read only when their storage is empty.
 
 use skep_proto::model::ServiceSpec;
-use skep_proto::model::stack::plan::{Plan, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep};
 use skep_proto::reference::Parts;
 
 struct KnownImage {
@@ -31,7 +31,7 @@ const IMAGES: [KnownImage; 4] = [
 pub fn warnings(plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     for step in &plan.steps {
-        let Step::ChangeService { name, spec, difference, .. } = step else { continue };
+        let PlanStep::ChangeService { name, spec, difference, .. } = step else { continue };
         if !spec.task.holds_data() {
             continue;
         }

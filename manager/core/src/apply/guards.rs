@@ -6,15 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::apply::{DroppedHosts, History, Proposal, Remarks};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::document::Unreadable;
-use skep_proto::model::stack::plan::{Plan, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep};
 use skep_proto::model::stack::wanted::Wanted;
 
 use super::plan::{Observed, variables};
 use super::{environments, writers};
+use crate::apply::{DroppedHosts, History, Proposal, Remarks};
+use crate::view::View;
 
 /// Adds refusals and losses to the plan.
 pub fn check(
@@ -23,7 +23,7 @@ pub fn check(
     history: &History,
     observed: &Observed,
     remarks: &Remarks,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Result<(), Unreadable> {
     let wanted = proposal.wanted;
     plan.refusals.extend_from_slice(&remarks.refusals);
@@ -58,7 +58,7 @@ pub fn dropped_hosts(wanted: &Wanted, history: &History) -> DroppedHosts {
 
 /// Whether the service will listen on the same ports as now. That also holds if its tasks are replaced only because a
 /// port published on their node changes.
-fn keeps_program(step: &Step, service: &str) -> bool {
-    let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
+fn keeps_program(step: &PlanStep, service: &str) -> bool {
+    let PlanStep::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
     name == service && !(*replaces_tasks && difference.is_of_task())
 }

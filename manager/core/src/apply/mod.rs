@@ -30,23 +30,23 @@ mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::state::ClusterState;
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::StackChange;
-use skep_proto::model::stack::plan::{Loss, Plan, Refusal, Step};
+use skep_proto::model::stack::plan::{Loss, Plan, PlanStep, Refusal};
 use skep_proto::model::stack::revision::{Revision, are_same};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
-pub use self::change::{Change, Object, Outdated, Restore, digest, successors};
+pub use self::change::{ApplyChange, Object, Outdated, Restore, digest, successors};
 pub use self::facts::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
 pub use self::files::{File, FileContent, files};
 pub use self::history::History;
 use self::plan::{Observed, plan, remembered};
 pub use self::proposal::*;
+use crate::view::View;
 
 /// Plans an apply, tries it on a copy, and returns what is to be written.
 ///
@@ -56,7 +56,7 @@ pub fn decide(
     proposal: &Proposal<'_>,
     mut history: History,
     remarks: Remarks,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Result<Decision, Unreadable> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, &history);
@@ -92,7 +92,7 @@ pub fn decide(
     }
     let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone() };
     if stack.clone().with(change.clone()) != stack {
-        changes.insert(0, Change::new(&wanted.name, Object::Stack(Box::new(change))));
+        changes.insert(0, ApplyChange::new(&wanted.name, Object::Stack(Box::new(change))));
     }
     let whole = remembered(wanted, &plan, &observed);
     // An apply of unchanged files succeeds only when their release does. Retries share one revision, so that they do
@@ -131,13 +131,13 @@ pub fn resolve_storage(proposal: &Proposal<'_>, history: &History, facts: &Facts
 }
 
 /// The images of the services of Compose files whose tasks the proposal creates or replaces, by service.
-pub fn new_images(proposal: &Proposal<'_>, history: &History, state: &dyn ClusterState) -> BTreeMap<String, String> {
+pub fn new_images(proposal: &Proposal<'_>, history: &History, state: &View) -> BTreeMap<String, String> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, history);
-    let image = |step: Step| match step {
-        Step::MakeService { name, spec, .. } => Some((name, spec)),
+    let image = |step: PlanStep| match step {
+        PlanStep::MakeService { name, spec, .. } => Some((name, spec)),
         // Sent files are added to the specs later.
-        Step::ChangeService { name, spec, mut difference, replaces_tasks: true, .. } => {
+        PlanStep::ChangeService { name, spec, mut difference, replaces_tasks: true, .. } => {
             difference.new.task.force_update = difference.old.task.force_update;
             observed.replaces_tasks(&difference.without_sent_files()).then_some((name, spec))
         }
@@ -154,12 +154,12 @@ fn whole_plan(
     history: &History,
     observed: &Observed,
     remarks: &Remarks,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Result<Plan, Unreadable> {
     let wanted = proposal.wanted;
     let mut plan = plan(wanted, observed, proposal.how);
     let networks = remarks.networks.iter().cloned();
-    plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
+    plan.steps.splice(..0, networks.map(|spec| PlanStep::MakeNetwork { name: spec.annotations.name.clone(), spec }));
     plan.notes.extend_from_slice(&remarks.notes);
     guards::check(&mut plan, proposal, history, observed, remarks, state)?;
     one_offs::complete(&mut plan, wanted, observed, state);
@@ -167,17 +167,17 @@ fn whole_plan(
 }
 
 /// The removals of secrets and configs that the plan would have if it had been made with `history`.
-fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed) -> Vec<Change> {
+fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed) -> Vec<ApplyChange> {
     let steps = plan(proposal.wanted, &Observed { held: observe::held(history), ..observed }, proposal.how).steps;
     let removal = |step| match step {
-        Step::RemoveFile { kind, name, id } => Some(Change::new(name, Object::NoFile(kind, id))),
+        PlanStep::RemoveFile { kind, name, id } => Some(ApplyChange::new(name, Object::NoFile(kind, id))),
         _ => None,
     };
     steps.into_iter().filter_map(removal).collect()
 }
 
 /// The services to wait for. `same` is the last revision, if the files are as they were then.
-fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn ClusterState) -> Accepted {
+fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &View) -> Accepted {
     let is_retry = same.is_some_and(|same| same.failed);
     let is_unfinished = |name: &str| {
         let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
@@ -192,26 +192,26 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
     Accepted { is_retry, awaited, ..Accepted::default() }
 }
 
-fn change_for(step: &Step, proposal: &Proposal<'_>, state: &dyn ClusterState) -> Result<Change, Refusal> {
+fn change_for(step: &PlanStep, proposal: &Proposal<'_>, state: &View) -> Result<ApplyChange, Refusal> {
     Ok(match step {
-        Step::MakeNetwork { name, spec } => Change::new(name, Object::Network(proposal.rules.network(spec)?)),
-        Step::MakeFile { kind, name, file } => {
+        PlanStep::MakeNetwork { name, spec } => ApplyChange::new(name, Object::Network(proposal.rules.network(spec)?)),
+        PlanStep::MakeFile { kind, name, file } => {
             let file = new_file(*kind, name, *file, proposal);
-            Change::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
+            ApplyChange::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
         }
-        Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
+        PlanStep::MakeService { name, spec, .. } | PlanStep::ChangeService { name, spec, .. } => {
             let spec = Box::new(proposal.rules.service(spec)?);
             let present = state.service_named(name);
             let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
             let successors = present.map(|present| successors(&present)).unwrap_or_default();
-            Change::new(name, Object::Service { spec, replaces, successors })
+            ApplyChange::new(name, Object::Service { spec, replaces, successors })
         }
-        Step::SetNamespace { name, pods, .. } => {
-            Change::new(name, pods.clone().map_or(Object::NoNamespace {}, Object::Namespace))
+        PlanStep::SetNamespace { name, pods, .. } => {
+            ApplyChange::new(name, pods.clone().map_or(Object::NoNamespace {}, Object::Namespace))
         }
-        Step::RemoveService { name, id } => Change::new(name, Object::NoService(id.clone())),
-        Step::RemoveNetwork { name, id } => Change::new(name, Object::NoNetwork(id.clone())),
-        Step::RemoveFile { kind, name, id } => Change::new(name, Object::NoFile(*kind, id.clone())),
+        PlanStep::RemoveService { name, id } => ApplyChange::new(name, Object::NoService(id.clone())),
+        PlanStep::RemoveNetwork { name, id } => ApplyChange::new(name, Object::NoNetwork(id.clone())),
+        PlanStep::RemoveFile { kind, name, id } => ApplyChange::new(name, Object::NoFile(*kind, id.clone())),
     })
 }
 
@@ -231,7 +231,7 @@ fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>
 }
 
 /// Warns of each Service in the files that is hidden by a Service of the same name created with kubectl.
-fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
+fn hidden_services(state: &View, wanted: &Wanted) -> Vec<String> {
     let all = wanted.namespaces.iter().flatten();
     let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
     let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());

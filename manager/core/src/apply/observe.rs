@@ -2,9 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::apply::{FileContent, History, applied_pods, files};
-use skep_cluster::release::with_network_names;
-use skep_cluster::state::ClusterState;
 use skep_proto::labels::{FILE_LABEL, STACK_LABEL};
 use skep_proto::model::container::Mount;
 use skep_proto::model::network::IpamConfig;
@@ -16,14 +13,12 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Annotations, FileKind, Service, ServiceMode, ServiceSpec, TaskState};
 
 use crate::apply::plan::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
+use crate::apply::{FileContent, History, applied_pods, files};
+use crate::release::with_network_names;
+use crate::view::View;
 
 /// `contents` holds the content of each entry of `wanted.files`, in the same order.
-pub fn observe(
-    state: &dyn ClusterState,
-    wanted: &Wanted,
-    contents: &[Option<FileContent>],
-    history: &History,
-) -> Observed {
+pub fn observe(state: &View, wanted: &Wanted, contents: &[Option<FileContent>], history: &History) -> Observed {
     let stack = wanted.name.as_str();
     let mut observed = Observed {
         nodes: state.nodes(),
@@ -79,7 +74,7 @@ pub fn held(history: &History) -> BTreeSet<(FileKind, String)> {
     history.revisions.iter().flat_map(|revision| revision.wanted.references()).collect()
 }
 
-fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Service, wanted: &Wanted, history: &History) {
+fn add_service(observed: &mut Observed, state: &View, found: &Service, wanted: &Wanted, history: &History) {
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let name = &found.spec.annotations.name;
     let update = found.update_status.as_ref().map(|update| update.state);
@@ -105,7 +100,7 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
 }
 
 /// Whether a client has stopped one of its containers, or it has no task left and its policy restarts nothing.
-fn has_stopped(state: &dyn ClusterState, service: &Service) -> bool {
+fn has_stopped(state: &View, service: &Service) -> bool {
     let is_stopped = |task: &skep_proto::model::Task| {
         task.is_stopped() && task.desired == TaskState::Running && task.spec_version == service.spec_version
     };
@@ -130,7 +125,7 @@ fn creates_another_folder(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 }
 
 /// Refusals for the external networks, secrets and configs that do not exist.
-pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_proto::model::stack::plan::Plan) -> Vec<Refusal> {
+pub fn missing(state: &View, wanted: &Wanted, plan: &skep_proto::model::stack::plan::Plan) -> Vec<Refusal> {
     let networks = state.networks();
     let files = files(state);
     let exists = |name: &&String| {
@@ -139,7 +134,7 @@ pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_proto::mod
             || plan
                 .steps
                 .iter()
-                .any(|step| matches!(step, skep_proto::model::stack::plan::Step::MakeNetwork { name: new, .. } if new == *name))
+                .any(|step| matches!(step, skep_proto::model::stack::plan::PlanStep::MakeNetwork { name: new, .. } if new == *name))
     };
     let networks = wanted.external_networks.iter().filter(|name| !exists(name)).map(|name| {
         let command = format!("skep network create -d overlay {name}");

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::Condition;
-use skep_proto::model::stack::plan::{Difference, Plan, Step};
+use skep_proto::model::stack::plan::{Difference, Plan, PlanStep};
 use skep_proto::model::stack::revision::{Revision, newer_secrets};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::directives::LifeCycle;
@@ -13,10 +12,11 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState};
 
 use crate::apply::plan::Observed;
+use crate::view::View;
 
 /// Adds steps that run one-offs and pre-deploy steps again. A comparison of specs does not find them, because their
 /// specs are unchanged.
-pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &dyn ClusterState) {
+pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &View) {
     if wanted.is_rollback {
         let notes: Vec<_> = plan.steps.iter().filter_map(|step| older_secrets(step, observed)).collect();
         plan.notes.extend(notes);
@@ -51,7 +51,7 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
             let mut spec = seen.spec.clone();
             let mut difference = Box::new(Difference::none(&seen.spec));
             difference.force(&mut spec, service.spec.task.force_update);
-            again.push(Step::ChangeService {
+            again.push(PlanStep::ChangeService {
                 name: name.clone(),
                 id: seen.id.clone(),
                 version: seen.version,
@@ -62,8 +62,8 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
             plan.notes.push(format!("service {name}: {why}"));
         }
     }
-    let is_later = |step: &Step| !matches!(step, Step::MakeNetwork { .. } | Step::MakeFile { .. });
-    let is_service = |step: &Step| matches!(step, Step::MakeService { .. } | Step::ChangeService { .. });
+    let is_later = |step: &PlanStep| !matches!(step, PlanStep::MakeNetwork { .. } | PlanStep::MakeFile { .. });
+    let is_service = |step: &PlanStep| matches!(step, PlanStep::MakeService { .. } | PlanStep::ChangeService { .. });
     let at = plan.steps.iter().position(is_service).or_else(|| plan.steps.iter().position(is_later));
     let at = at.unwrap_or(plan.steps.len());
     plan.steps.splice(at..at, again);
@@ -86,17 +86,17 @@ fn one_offs(specs: &[ServiceSpec]) -> impl Iterator<Item = &ServiceSpec> {
     })
 }
 
-fn states(service: &Service, state: &dyn ClusterState) -> Vec<TaskState> {
+fn states(service: &Service, state: &View) -> Vec<TaskState> {
     let tasks = state.tasks_of(service.id).into_iter().filter(|task| task.desired <= TaskState::Running);
     tasks.filter(|task| task.spec_version == service.iteration()).map(|task| task.status.state).collect()
 }
 
-fn has_given_up(service: &Service, state: &dyn ClusterState) -> bool {
+fn has_given_up(service: &Service, state: &View) -> bool {
     let states = states(service, state);
     states.iter().all(|state| state.is_terminal()) && states.iter().any(|state| *state != TaskState::Complete)
 }
 
-pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
+pub fn has_completed(service: &Service, state: &View) -> bool {
     let states = states(service, state);
     service.clearance.is_some_and(|own| own.has_completed)
         || (!states.is_empty() && states.iter().all(|state| *state == TaskState::Complete))
@@ -115,12 +115,12 @@ fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
 }
 
 /// For [`Revision::completed_before`]: the one-offs of the last revision that have completed.
-pub fn completed(last: Option<&Revision>, state: &dyn ClusterState) -> Option<BTreeSet<String>> {
+pub fn completed(last: Option<&Revision>, state: &View) -> Option<BTreeSet<String>> {
     Some(completed_of(&last?.wanted, state))
 }
 
 /// The services of a stack that run once for each change, and have completed.
-pub fn completed_of(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
+pub fn completed_of(wanted: &Wanted, state: &View) -> BTreeSet<String> {
     let specs = specs(wanted);
     let names = one_offs(&specs).map(|spec| spec.annotations.name.clone());
     names.filter(|name| state.service_named(name).is_some_and(|found| has_completed(&found, state))).collect()
@@ -149,7 +149,7 @@ pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<St
 }
 
 /// Whether a client can wait for tasks of the service. `completed` are the [`restored_one_offs`].
-pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: &dyn ClusterState) -> bool {
+pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: &View) -> bool {
     if completed.contains(name) {
         return false;
     }
@@ -159,7 +159,7 @@ pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: 
     };
     let is_job = service.spec.mode.is_job();
     plan.steps.iter().any(|step| {
-        matches!(step, Step::ChangeService { name: own, difference, .. } if own == name && (is_job || difference.is_of_task()))
+        matches!(step, PlanStep::ChangeService { name: own, difference, .. } if own == name && (is_job || difference.is_of_task()))
     })
 }
 
@@ -172,8 +172,8 @@ fn without_resolved(spec: &ServiceSpec) -> ServiceSpec {
     spec.canonical()
 }
 
-fn older_secrets(step: &Step, observed: &Observed) -> Option<String> {
-    let Step::ChangeService { name, spec, .. } = step else { return None };
+fn older_secrets(step: &PlanStep, observed: &Observed) -> Option<String> {
+    let PlanStep::ChangeService { name, spec, .. } = step else { return None };
     let all = newer_secrets(spec, &observed.services.get(name)?.spec);
     let pairs = all.iter().map(|(old, today)| format!("{old} in place of {today}")).collect::<Vec<_>>().join(", ");
     (!all.is_empty()).then(|| {

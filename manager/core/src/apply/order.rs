@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::{Change, Restore};
+use crate::apply::{ApplyChange, Restore};
 
 /// Marks the services of a rollback, and puts each service after its dependencies. Otherwise the old spec of a
 /// dependency might satisfy a condition of the new spec. Services with pre-deploy steps come as early as possible, so
 /// that their steps exist when the services that wait for them are written.
-pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<String>) {
-    for services in changes.chunk_by_mut(Change::is_like).filter(|alike| alike[0].service().is_some()) {
+pub fn prepare(changes: &mut [ApplyChange], is_rollback: bool, completed: &BTreeSet<String>) {
+    for services in changes.chunk_by_mut(ApplyChange::is_like).filter(|alike| alike[0].service().is_some()) {
         let depths =
             depths(services.iter().map(|one| (one.name.clone(), one.dependencies().cloned().collect())).collect());
         services.sort_by_key(|one| depths.get(&one.name).copied().unwrap_or(usize::MAX));

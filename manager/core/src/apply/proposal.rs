@@ -14,9 +14,9 @@ use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{NetworkSpec, ServiceSpec};
 use skep_proto::text::listed;
 
-use super::{Change, FileContent, Takeover};
+use super::{ApplyChange, FileContent, Takeover};
 use crate::release::{Beginnings, ReadReplaced, Replaced};
-use crate::state::ClusterState;
+use crate::view::View;
 
 pub struct Proposal<'a> {
     pub wanted: &'a Wanted,
@@ -116,9 +116,9 @@ pub struct Apply {
     /// The numbers of the revisions that it drops from the history.
     pub displaced: Vec<u64>,
     /// Ordered so that the admission accepts each change.
-    pub changes: Vec<Change>,
+    pub changes: Vec<ApplyChange>,
     /// Removes the secrets and configs that were needed only by the revisions which this apply drops from the history.
-    pub unneeded: Vec<Change>,
+    pub unneeded: Vec<ApplyChange>,
 }
 
 pub struct NewRelease {
@@ -150,7 +150,7 @@ impl<'de> Deserialize<'de> for Base64 {
 
 /// Returns the additions of this stack to any namespace, and those of other stacks to the namespaces that this stack
 /// wants. A document that cannot be read counts as missing, and is written again.
-pub fn applied_pods(state: &dyn ClusterState, wanted: &Wanted) -> BTreeMap<String, AppliedPods> {
+pub fn applied_pods(state: &View, wanted: &Wanted) -> BTreeMap<String, AppliedPods> {
     let all = state.documents(&Kind::Applied.prefix());
     let all = all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.read::<AppliedPods>().ok()?)));
     let is_wanted = |name: &String| wanted.namespaces.as_ref().is_some_and(|all| all.contains_key(name));

@@ -6,23 +6,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_cluster::apply::Proposal;
-use skep_cluster::state::ClusterState;
 use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
-use skep_proto::model::stack::plan::{Loss, Plan, Prune, Refusal, Step};
+use skep_proto::model::stack::plan::{Loss, Plan, PlanStep, Prune, Refusal};
 use skep_proto::model::stack::storage::MountPoint;
 use skep_proto::model::{Dialect, Service, ServiceMode, Task, TaskState};
 
+use crate::apply::Proposal;
+use crate::view::View;
+
 /// Orders or refuses the plan, and names the writers that stay.
-pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState) {
+pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &View) {
     let wanted = proposal.wanted;
     let new = new_writers(plan, state);
     let removed = plan
         .steps
         .iter()
-        .filter_map(|step| if let Step::RemoveService { name, .. } = step { Some(name) } else { None });
+        .filter_map(|step| if let PlanStep::RemoveService { name, .. } = step { Some(name) } else { None });
     let removed: BTreeSet<_> = removed.into_iter().collect();
     let mut first = BTreeSet::new();
     for service in &state.services() {
@@ -68,14 +69,14 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState)
             plan.notes.push(format!("{name} writes to {source} too"));
         }
     }
-    plan.steps.sort_by_key(|step| !matches!(step, Step::RemoveService { name, .. } if first.contains(name)));
+    plan.steps.sort_by_key(|step| !matches!(step, PlanStep::RemoveService { name, .. } if first.contains(name)));
     let second_writers = handovers(plan, &new, &wanted.name, state);
     plan.losses.extend(second_writers);
 }
 
 /// Storage that passes between two services that both stay, which needs consent. The new writer cannot wait for the old
 /// writer's update, because that update often depends on the new writer.
-fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &dyn ClusterState) -> Vec<Loss> {
+fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &View) -> Vec<Loss> {
     if new.is_empty() {
         return Vec::new();
     }
@@ -83,8 +84,8 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
         .steps
         .iter()
         .filter_map(|step| match step {
-            Step::ChangeService { name, spec, .. } => Some((name, Some(&spec.task))),
-            Step::RemoveService { name, .. } => Some((name, None)),
+            PlanStep::ChangeService { name, spec, .. } => Some((name, Some(&spec.task))),
+            PlanStep::RemoveService { name, .. } => Some((name, None)),
             _ => None,
         })
         .collect();
@@ -108,17 +109,17 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
 }
 
 /// The tasks that run or are starting. They may still have a mount that an earlier apply has dropped from the spec.
-fn live_tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
+fn live_tasks(state: &View, service: &Service) -> Vec<Task> {
     let mut tasks = state.tasks_of(service.id);
     tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
     tasks
 }
 
 /// The mounts with which the plan lets a service write to storage for the first time.
-fn new_writers(plan: &Plan, state: &dyn ClusterState) -> Vec<(MountPoint, MountSource)> {
+fn new_writers(plan: &Plan, state: &View) -> Vec<(MountPoint, MountSource)> {
     let mut all = Vec::new();
     for step in &plan.steps {
-        if let Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } = step
+        if let PlanStep::MakeService { name, spec, .. } | PlanStep::ChangeService { name, spec, .. } = step
             && !allows_other_writers(&spec.annotations.labels)
         {
             let present = state.service_named(name);

@@ -1,12 +1,12 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skep_cluster::stacks::Step;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::traffic::{Counts, INTERVAL, RouteUsage, Tally, TaskUsage};
 use skep_proto::model::{NodeId, Task};
 
 use super::*;
+use crate::stacks::Step;
 use crate::volumes::moves::tests::world;
 use crate::world::World;
 

@@ -12,7 +12,7 @@ use skep_proto::model::stack::storage::{
 };
 use skep_proto::model::{Document, DocumentId, NodeId, ServiceMode, ServiceSpec};
 
-use crate::state::ClusterState;
+use crate::view::View;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Data {
@@ -66,7 +66,7 @@ impl Place {
 }
 
 impl Copies {
-    pub fn of(state: &dyn ClusterState) -> Self {
+    pub fn of(state: &View) -> Self {
         let mut reported = BTreeMap::<_, Vec<_>>::new();
         let mut recorded = BTreeMap::<_, Vec<_>>::new();
         for node in state.nodes() {

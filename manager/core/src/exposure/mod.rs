@@ -24,7 +24,7 @@ use skep_proto::model::{ClusterVolume, Node, NodeId, ServiceSpec, Timestamp, sen
 use skep_proto::units::format_duration;
 
 use self::data::{Copies, Data, Place};
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// The name of the row for what kubectl and Helm have stored.
 pub const OBJECTS: &str = "the objects and Secrets";
@@ -106,7 +106,7 @@ pub enum Obstacle {
 
 /// What all stacks need of one state.
 struct Facts<'a> {
-    state: &'a dyn ClusterState,
+    state: &'a View,
     copies: Copies,
     records: BTreeMap<String, Arc<ClusterVolume>>,
     images: LocalImages,
@@ -116,7 +116,7 @@ struct Facts<'a> {
 
 impl Exposure {
     /// Of the stacks with services or a restore, and of the namespaces with backups, by name. A document that cannot be read is a finding of its own.
-    pub fn of_all(state: &dyn ClusterState) -> Vec<Self> {
+    pub fn of_all(state: &View) -> Vec<Self> {
         let services = state.services();
         let mut stacks = BTreeMap::<_, Vec<_>>::new();
         for spec in services.iter().map(|service| &service.spec) {
@@ -138,7 +138,7 @@ impl Exposure {
         stacks.into_iter().map(|(stack, specs)| facts.exposure(stack, &specs)).collect()
     }
 
-    pub fn of(state: &dyn ClusterState, stack: &str) -> Self {
+    pub fn of(state: &View, stack: &str) -> Self {
         let services = state.services();
         let specs = services
             .iter()
@@ -154,7 +154,7 @@ impl Exposure {
 }
 
 impl<'a> Facts<'a> {
-    fn of(state: &'a dyn ClusterState) -> Self {
+    fn of(state: &'a View) -> Self {
         let nodes = state.nodes();
         let managers: Vec<_> = nodes.iter().filter(|node| node.manager.is_some()).collect();
         let live = managers.iter().filter(|node| !matches!(node.state, NodeState::Down | NodeState::Disconnected));
@@ -320,7 +320,7 @@ impl<'a> Facts<'a> {
     }
 }
 
-pub fn is_namespace(state: &dyn ClusterState, name: &str) -> bool {
+pub fn is_namespace(state: &View, name: &str) -> bool {
     namespace::exists(name, |path| state.document(path))
 }
 

@@ -9,7 +9,7 @@ use skep_proto::model::stack::rights::{Right, RightKind, Rights};
 
 use super::hosts::{self, Hosts};
 use super::volumes::Volumes;
-use crate::state::ClusterState;
+use crate::view::View;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
@@ -20,7 +20,7 @@ pub struct Conflict {
     pub rights: Rights,
 }
 
-pub fn conflicts(state: &dyn ClusterState) -> Vec<Conflict> {
+pub fn conflicts(state: &View) -> Vec<Conflict> {
     let held = held_stacks(state);
     if held.is_empty() {
         return Vec::new();
@@ -57,7 +57,7 @@ pub fn conflicts(state: &dyn ClusterState) -> Vec<Conflict> {
 }
 
 /// Those of limited tokens and of repositories, and the namespaces in which an account is an admin or an editor.
-fn held_stacks(state: &dyn ClusterState) -> BTreeSet<String> {
+fn held_stacks(state: &View) -> BTreeSet<String> {
     let tokens = state.documents(&Kind::Token.prefix()).into_iter().filter_map(|one| one.read::<TokenRecord>().ok());
     let mut follows = state.documents(&Kind::Follow.prefix());
     follows.retain(|one| one.read::<Follow>().is_ok_and(|follow| !follow.source.is_admin));

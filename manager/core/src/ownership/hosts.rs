@@ -7,7 +7,7 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::route::ingress::IngressRoutes;
 
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// The names of stacks by host. A service outside of stacks has the empty name.
 type Stacks = BTreeMap<String, BTreeSet<String>>;
@@ -27,7 +27,7 @@ pub(super) fn shown(host: &str) -> &str {
 }
 
 impl Hosts {
-    pub fn of(state: &dyn ClusterState) -> Self {
+    pub fn of(state: &View) -> Self {
         let add = |to: &mut Stacks, host: &str, stack: &str| {
             to.entry(host.into()).or_default().insert(stack.into());
         };
@@ -57,7 +57,7 @@ impl Hosts {
     }
 
     /// Whether a route for the host would create a name in DNS that no admin has chosen.
-    pub fn would_publish(&self, host: &str, stack: &str, state: &dyn ClusterState) -> bool {
+    pub fn would_publish(&self, host: &str, stack: &str, state: &View) -> bool {
         let is_kept = state.cluster().is_some_and(|own| own.gateway.iter().any(|all| all.records_zone(host).is_some()));
         is_kept && !self.has(host, stack) && state.document(&Kind::HostRecords.path("", host)).is_none()
     }

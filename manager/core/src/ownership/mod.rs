@@ -24,7 +24,7 @@ pub use self::conflicts::{Conflict, conflicts};
 use self::hosts::Hosts;
 pub use self::volumes::Copies;
 use self::volumes::Volumes;
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// Any other port may be that of a server on the nodes, whose connections it would take. Admission gives each port to
 /// one service.
@@ -53,14 +53,14 @@ pub struct Denial {
 
 /// One version of the state, as the holder of one stack meets it.
 pub struct Owners<'a> {
-    state: &'a dyn ClusterState,
+    state: &'a View,
     stack: &'a str,
     hosts: Hosts,
     volumes: Volumes,
 }
 
 impl<'a> Owners<'a> {
-    pub fn new(state: &'a dyn ClusterState, stack: &'a str) -> Self {
+    pub fn new(state: &'a View, stack: &'a str) -> Self {
         Self { state, stack, hosts: Hosts::of(state), volumes: Volumes::of(state) }
     }
 

@@ -11,7 +11,7 @@ use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::storage::{Origin, SLOT, Storage, is_name_of};
 use skep_proto::model::{ClusterVolume, Labels, Service, ServiceSpec};
 
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// A setting by which a service does not follow the one copy of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(super) struct Volumes {
 }
 
 impl Volumes {
-    pub fn of(state: &dyn ClusterState) -> Self {
+    pub fn of(state: &View) -> Self {
         let services = state.services();
         let mut declared = Vec::new();
         for stack in state.documents(&Kind::Stack.prefix()).iter().filter_map(|one| one.read::<Stack>().ok()) {
@@ -97,7 +97,7 @@ impl Volumes {
 
     /// The first of the labels, as `KEY=VALUE`, that protects the volume less than its stack's policy or an admin's
     /// setting does, and less than its labels do now.
-    pub fn weakening(&self, volume: &str, labels: &Labels, stack: &str, state: &dyn ClusterState) -> Option<String> {
+    pub fn weakening(&self, volume: &str, labels: &Labels, stack: &str, state: &View) -> Option<String> {
         let policy = state.policy(stack).ok().flatten().filter(|policy| policy.is_on);
         let records = self.records.iter().filter(|record| is_name_of(volume, record.name()));
         let settings: Labels = records.flat_map(|record| record.settings.clone()).collect();
@@ -129,7 +129,7 @@ impl Volumes {
     }
 
     /// The volume with an admin's protection that the setting would leave behind, unless the service has it already.
-    pub fn left_behind(&self, copies: &Copies, state: &dyn ClusterState) -> Option<&str> {
+    pub fn left_behind(&self, copies: &Copies, state: &View) -> Option<&str> {
         if state.service_named(&copies.service).is_some_and(|present| Copies::of(&present.spec).contains(copies)) {
             return None;
         }

@@ -14,7 +14,7 @@ use skep_proto::model::{Annotations, Config, ConfigId, ConfigSpec, Labels, Meta,
 
 use super::{Field, StoredRelease};
 use crate::stacks::Step;
-use crate::state::ClusterState;
+use crate::view::View;
 
 pub struct ShownConfig {
     pub config: Arc<Config>,
@@ -24,14 +24,14 @@ pub struct ShownConfig {
 
 impl ShownConfig {
     /// Those of one stack, or of all.
-    pub fn all(state: &dyn ClusterState, stack: Option<&str>) -> Vec<Self> {
+    pub fn all(state: &View, stack: Option<&str>) -> Vec<Self> {
         let prefix = stack.map_or_else(|| Kind::Release.prefix(), |stack| Kind::Release.path(stack, ""));
         let releases = state.documents(&prefix).into_iter().filter_map(|one| StoredRelease::read(state, one).ok());
         releases.flat_map(|one| Self::of(&one)).collect()
     }
 
     /// Those with this name, or with an id that begins with it. It unpacks no others.
-    pub fn find(state: &dyn ClusterState, reference: &str) -> Vec<Self> {
+    pub fn find(state: &View, reference: &str) -> Vec<Self> {
         let is_name = reference.contains('.');
         let documents = state.documents(&Kind::Release.prefix()).into_iter();
         let documents = documents.filter(|one| !is_name || reference.starts_with(&config_prefix(one.namespace())));
@@ -101,7 +101,7 @@ pub fn annotations(stack: &str, number: u64, part: usize, total: usize) -> Annot
 }
 
 /// For new specs. Their bytes include the stack, the number and the time, and so give an id that no other config has.
-pub fn for_new(bytes: &[u8], state: &dyn ClusterState) -> AsConfig {
+pub fn for_new(bytes: &[u8], state: &View) -> AsConfig {
     let id = Sha256::digest(bytes)[..16].iter().fold(0, |id, byte| id << 8 | u128::from(*byte));
     AsConfig { id: ConfigId(id), version: state.index(), created_at: state.now(), labels: Labels::new() }
 }

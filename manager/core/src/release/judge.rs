@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use skep_cluster::release::{Member, STARTED, StoredRelease};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
@@ -11,6 +9,7 @@ use skep_proto::model::stack::release::{Cause, Failure, Part};
 
 use super::status::{self, end_of};
 use crate::orchestrator::warm_up::excuses_crash;
+use crate::release::{Member, STARTED, StoredRelease};
 use crate::view::View;
 
 /// How long a service must stay ready, as with Docker's client.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Service, Timestamp};
 
-use crate::state::{ClusterState, Rollout};
+use crate::orchestrator::rollout::Rollout;
+use crate::view::View;
 
 /// How long a task without any check of its readiness must run before it counts as serving.
 pub const STARTED: Duration = Duration::from_secs(1);
@@ -18,7 +19,7 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn of(state: &dyn ClusterState, name: &str, now: Timestamp) -> Option<Self> {
+    pub fn of(state: &View, name: &str, now: Timestamp) -> Option<Self> {
         let service = state.service_named(name).filter(|service| !service.pending_delete)?;
         Some(Self { rollout: state.rollout(&service, now), service })
     }

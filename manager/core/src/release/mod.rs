@@ -22,7 +22,6 @@ mod undo_choice;
 
 use std::time::Duration;
 
-use skep_cluster::stacks::Action;
 use skep_proto::model::Timestamp;
 use skep_proto::model::stack::release::{Release, State, Written};
 
@@ -32,6 +31,7 @@ pub use self::packed::{Field, PART_BYTES};
 pub use self::replaced::{Earlier, ReadReplaced, Replaced, with_network_names};
 pub use self::status::{ReleaseStatus, ServiceStatus};
 pub use self::stored::*;
+use crate::stacks::Action;
 use crate::view::View;
 
 /// The intervals at which an open release is checked. The second applies once the release has not changed for a minute,

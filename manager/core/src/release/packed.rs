@@ -11,7 +11,7 @@ use skep_proto::model::stack::packed::{Packed, Part};
 use skep_proto::model::stack::release::Release;
 
 use super::StoredRelease;
-use crate::apply::{Change, Object};
+use crate::apply::{ApplyChange, Object};
 use crate::stacks::Step;
 
 /// The most bytes that the document of a release holds itself, for each [`Field`].
@@ -28,13 +28,13 @@ pub enum Field {
 
 impl Field {
     /// Returns the value for the release `number`, and the changes that write its parts.
-    pub fn pack(self, stack: &str, number: u64, bytes: &[u8]) -> (Packed, Vec<Change>) {
+    pub fn pack(self, stack: &str, number: u64, bytes: &[u8]) -> (Packed, Vec<ApplyChange>) {
         let text = |bytes| Confidential(BASE64_STANDARD.encode(bytes));
         if bytes.len() <= INLINE_BYTES {
             return (Packed::Inline(text(bytes)), Vec::new());
         }
         let write = |(position, part)| {
-            Change::new(self.path(stack, number, position), Object::Document(Part { data: text(part) }.content()))
+            ApplyChange::new(self.path(stack, number, position), Object::Document(Part { data: text(part) }.content()))
         };
         let parts: Vec<_> = bytes.chunks(PART_BYTES).enumerate().map(write).collect();
         (Packed::Parts(parts.len()), parts)

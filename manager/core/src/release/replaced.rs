@@ -4,7 +4,7 @@ use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 
 use super::StoredRelease;
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// Unpacks what a release has replaced. The caller supplies it, because the stored form holds networks in Docker's
 /// JSON, which the core does not know.
@@ -59,7 +59,7 @@ impl Replaced {
 }
 
 /// The spec with the names of its networks in place of their ids, as files have them.
-pub fn with_network_names(spec: &ServiceSpec, state: &dyn ClusterState) -> ServiceSpec {
+pub fn with_network_names(spec: &ServiceSpec, state: &View) -> ServiceSpec {
     let mut spec = spec.clone();
     for attachment in &mut spec.task.networks {
         if let Some(network) = attachment.target.parse().ok().and_then(|id| state.network(id)) {

@@ -1,8 +1,6 @@
 //! What a client that watches a release is shown.
 
 use serde::{Deserialize, Serialize};
-use skep_cluster::release::{Member, StoredRelease};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
@@ -10,6 +8,7 @@ use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{ContainerId, Task, TaskState, Timestamp};
 
 use super::judge::{Verdict, judge};
+use crate::release::{Member, StoredRelease};
 use crate::view::View;
 
 /// It is sent to clients, so fields may only be added.

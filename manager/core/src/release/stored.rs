@@ -10,7 +10,7 @@ use skep_proto::model::{Document, DocumentId, Timestamp};
 
 use super::{Replaced, packed};
 use crate::stacks::{Draft, Step};
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// After this time without its next transaction, the manager that was writing an apply is taken for lost.
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -28,22 +28,22 @@ pub struct StoredRelease {
 impl StoredRelease {
     /// # Errors
     /// [`Unreadable`], which is a finding too.
-    pub fn read(state: &dyn ClusterState, document: Arc<Document>) -> Result<Self, Unreadable> {
+    pub fn read(state: &View, document: Arc<Document>) -> Result<Self, Unreadable> {
         let release: Release = document.read()?;
         Ok(Self { parts: state.documents(&packed::prefix(document.namespace(), release.number)), release, document })
     }
 
     /// Oldest first, with the [unjudged](Release::is_unjudged) ones.
-    pub fn each(state: &dyn ClusterState, stack: &str) -> impl Iterator<Item = Result<Self, Unreadable>> {
+    pub fn each(state: &View, stack: &str) -> impl Iterator<Item = Result<Self, Unreadable>> {
         state.documents(&Kind::Release.path(stack, "")).into_iter().map(move |document| Self::read(state, document))
     }
 
     /// Those that the leader judges, oldest first.
-    pub fn all(state: &dyn ClusterState, stack: &str) -> Vec<Self> {
+    pub fn all(state: &View, stack: &str) -> Vec<Self> {
         Self::each(state, stack).flatten().filter(|one| !one.release.is_unjudged).collect()
     }
 
-    pub fn numbered(state: &dyn ClusterState, stack: &str, number: u64) -> Option<Self> {
+    pub fn numbered(state: &View, stack: &str, number: u64) -> Option<Self> {
         Self::read(state, state.document(&Release::path(stack, number))?).ok()
     }
 
@@ -89,7 +89,7 @@ impl StoredRelease {
     }
 
     /// Fails it because its undo cannot be written; `None` if it is not being undone.
-    pub fn abort(&self, state: &dyn ClusterState, why: &str) -> Option<Step> {
+    pub fn abort(&self, state: &View, why: &str) -> Option<Step> {
         let State::Undoing(failure) = &self.release.state else { return None };
         let apply = failure.undo.apply.or_else(|| Some(next_number(state, self.stack())));
         let error = Some(skep_proto::text::clip(why).to_owned());
@@ -98,7 +98,7 @@ impl StoredRelease {
     }
 
     /// The same after the cluster has refused the steps of the undo for some time.
-    pub fn give_up(&self, state: &dyn ClusterState, why: &str, now: Timestamp) -> Option<Step> {
+    pub fn give_up(&self, state: &View, why: &str, now: Timestamp) -> Option<Step> {
         if now < self.undo()?.began?.after(REFUSAL_TIMEOUT) {
             return None;
         }
@@ -113,14 +113,14 @@ impl StoredRelease {
 }
 
 /// The number after those of the releases that the leader judges.
-pub fn next_number(state: &dyn ClusterState, stack: &str) -> u64 {
+pub fn next_number(state: &View, stack: &str) -> u64 {
     let all = StoredRelease::all(state, stack);
     let after = all.iter().map(|one| one.release.number.saturating_add(1));
     after.chain(all.iter().filter_map(|one| one.undo()?.apply)).max().unwrap_or(1)
 }
 
 /// Whether the stack has the specs of any release.
-pub fn has_history(state: &dyn ClusterState, stack: &str) -> bool {
+pub fn has_history(state: &View, stack: &str) -> bool {
     StoredRelease::each(state, stack).any(|one| one.is_ok_and(|one| one.release.specs.is_some()))
 }
 

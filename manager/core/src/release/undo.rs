@@ -6,9 +6,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_cluster::release::{Earlier, Member, Replaced, StoredRelease, next_number, with_network_names};
-use skep_cluster::stacks::{Action, Step};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
@@ -17,6 +14,8 @@ use skep_proto::text::listed;
 
 use super::judge::is_stalled;
 use super::{status, undo_choice};
+use crate::release::{Earlier, Member, Replaced, StoredRelease, next_number, with_network_names};
+use crate::stacks::{Action, Step};
 use crate::trial::Trial;
 use crate::view::View;
 

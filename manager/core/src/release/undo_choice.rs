@@ -13,8 +13,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::release::{Earlier, Member, Replaced, StoredRelease};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::FailureAction;
 use skep_proto::model::stack::release::{Part, Undo};
@@ -23,6 +21,7 @@ use skep_proto::model::{ServiceSpec, Timestamp, route};
 use skep_proto::reference::Reference;
 
 use super::undo::{as_restored, is_untouched};
+use crate::release::{Earlier, Member, Replaced, StoredRelease};
 use crate::view::View;
 
 pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &[Replaced], culprit: &str, now: Timestamp) -> Undo {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
+use skep_proto::ControlError;
 use skep_proto::model::document::Stored;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
@@ -15,15 +16,14 @@ use skep_proto::model::{
     ServiceSpec, Timestamp, Version,
 };
 
-use crate::ControlError;
-use crate::state::ClusterState;
+use crate::view::View;
 
 /// Decides without I/O, a clock or randomness. Nothing that it keeps between calls affects a result.
 pub trait StackPlanner: Send + Sync + 'static {
     /// The stacks that have documents of this planner, each with a number that changes whenever its plan may change.
     /// Only documents, services, networks and the cluster's record are watched for that, and tasks while a pod has a
     /// record.
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64>;
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64>;
 
     /// How long the documents of a stack must be unchanged before it is planned.
     fn quiet_period(&self) -> Duration {
@@ -36,13 +36,13 @@ pub trait StackPlanner: Send + Sync + 'static {
     }
 
     /// The next changes. When one of them succeeds, the stack is planned again.
-    fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan;
+    fn plan(&self, state: &Arc<View>, stack: &str, now: Timestamp) -> StackPlan;
 
     /// The changes that show users why the stack makes no progress.
-    fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action>;
+    fn report(&self, state: &Arc<View>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action>;
 
     /// The images that a stack can be returned to. They depend on the releases and the configs of the state alone.
-    fn kept_images(&self, _state: &dyn ClusterState) -> BTreeSet<String> {
+    fn kept_images(&self, _state: &View) -> BTreeSet<String> {
         BTreeSet::new()
     }
 }

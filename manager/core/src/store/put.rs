@@ -3,7 +3,6 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use skep_cluster::state::DocumentChange;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::kube::order::Pace;
@@ -22,6 +21,7 @@ use super::spec::SharedSpec;
 use super::state::State;
 use super::table::{Object, RawId, Table};
 use super::touched::TouchedObject;
+use crate::store::DocumentChange;
 
 impl Context<'_> {
     pub(super) fn touch(&mut self, kind: Kind, id: u128, handle: u32) {

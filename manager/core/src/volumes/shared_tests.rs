@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use skep_cluster::state::{GroupFit, ServiceGroup};
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
@@ -12,6 +11,7 @@ use skep_proto::model::{Availability, NodeState, ServiceId, ServiceMode, Service
 use super::moves::tests::world;
 use super::tests::mount;
 use crate::placement::groups;
+use crate::placement::groups::{GroupFit, ServiceGroup};
 use crate::world::World;
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use rand::Rng;
-use skep_cluster::stacks::Draft;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::Service;
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::storage::{Origin, StorageKind};
 use skep_proto::model::stack::{self, Stack};
 
+use crate::stacks::Draft;
 use crate::store::{Change, State, TaskRow};
 
 /// Before a service is removed, records the storage that no apply has recorded: the storage of a stack from an earlier

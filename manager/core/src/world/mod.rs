@@ -24,7 +24,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use skep_cluster::stacks::StackPlanner;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::container::Driver;
 use skep_proto::model::kube::details::PodDetails;
@@ -40,6 +39,7 @@ use skep_proto::model::{
 
 use self::planners::Planners;
 use crate::allocator::Allocator;
+use crate::stacks::StackPlanner;
 use crate::store::{Change, Entry, Group, Outcome, State, Touched, snapshot};
 
 /// Rounds after which planning counts as endless.

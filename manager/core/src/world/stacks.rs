@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_cluster::ControlError;
-use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
-use skep_cluster::state::ClusterState;
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 
 use super::World;
 use crate::admission::refusal::to_control_error;
 use crate::admission::steps::admit;
-use crate::stacks::{Executor, settle_at_once};
+use crate::stacks::{Action, Executor, Failure, Resolve, StackPlan, StackPlanner, settle_at_once};
 use crate::store::{Group, Outcome, State};
 use crate::view::View;
 
@@ -36,7 +34,7 @@ impl Survey {
 
 impl World {
     /// The state as APIs and the planners of stacks see it, at the present time.
-    pub fn cluster_state(&self) -> Arc<dyn ClusterState> {
+    pub fn cluster_state(&self) -> Arc<View> {
         Arc::new(View(Arc::new(self.state.at(self.now, self.now))))
     }
 

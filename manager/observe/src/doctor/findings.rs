@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use skep_backend::swarm::TaskView;
 use skep_proto::model::TaskState;
 use skep_proto::model::doctor::{Check, Diagnosis, Known, NodeDiagnosis, Outcome};
 use skep_proto::model::finding::{Code, Object};
 use skep_proto::model::status::TaskPhase;
-
-use skep_backend::control::TaskView;
 
 /// Differences of clocks in milliseconds. Certificates are valid from shortly before they were signed, so a larger
 /// difference than the second makes nodes refuse each other.

@@ -22,9 +22,11 @@ use self::findings::{
 use crate::findings::{code_of_check, no_leader};
 use crate::observer;
 use crate::overview::{Audience, Overview};
-use skep_backend::control::{NodeStatus, Reference, TaskFilter};
-use skep_backend::{ControlError, ControlPlane, RemoteError};
+use skep_backend::Reference;
+use skep_backend::swarm::NodeStatus;
+use skep_control::{ControlPlane, RemoteError, TaskFilter};
 use skep_operations::{Backend, BackendError};
+use skep_proto::ControlError;
 
 /// How long to wait for a node's report. Its own checks wait for 20 s in all where nothing answers them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,10 +127,10 @@ async fn current_findings(
     audience: Audience,
 ) -> Result<Vec<Finding>, ControlError> {
     let state = control.current_state().await?;
-    let mut overview = Overview::after(None, &*state, &control.managers().await, audience);
+    let mut overview = Overview::after(None, &state, &control.managers().await, audience);
     overview.routes = observer::routes(control).await;
     let (outputs, of_routes) =
-        tokio::join!(observer::outputs::read_all(backend, &overview), routes::find(backend, &*state, &overview));
+        tokio::join!(observer::outputs::read_all(backend, &overview), routes::find(backend, &state, &overview));
     let mut found = crate::findings::find(&overview, &outputs);
     found.extend(of_routes);
     Ok(found)
@@ -229,7 +231,7 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
     let stable: BTreeMap<_, _> = canaries.into_iter().collect();
     let down = control.state().nodes().into_iter().filter(|node| node.state == NodeState::Down);
     let down: HashSet<NodeId> = down.map(|node| node.id).collect();
-    let stored = |view: &skep_backend::control::TaskView| {
+    let stored = |view: &skep_backend::swarm::TaskView| {
         // Only the gateway sends requests to a canary.
         let stable = view.task.service.and_then(|id| stable.get(&id));
         let is_canary = stable.is_some_and(|stable| *stable != view.task.spec_version);

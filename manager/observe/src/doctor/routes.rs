@@ -1,6 +1,6 @@
 //! Routes to closed ports. Asking the nodes finds them before the first visitor does.
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::listeners::{DeadRoute, dead_routes};
 use skep_proto::model::doctor::Outcome;
@@ -8,7 +8,7 @@ use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 
 use crate::overview::Overview;
 
-pub(super) async fn find(backend: &Backend, state: &dyn ClusterState, overview: &Overview) -> Vec<Finding> {
+pub(super) async fn find(backend: &Backend, state: &View, overview: &Overview) -> Vec<Finding> {
     // The old tasks of an update may listen on another port.
     let settled = overview.services.iter().filter(|one| !one.is_updating() && !one.is_paused());
     let settled: Vec<_> = settled.map(|one| one.service.clone()).collect();

@@ -1,6 +1,6 @@
 //! Webhooks whose messages do not arrive.
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::command_line::quote;
 use skep_proto::model::document::records::Undelivered;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
@@ -8,7 +8,7 @@ use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use crate::notifications;
 use crate::overview::Overview;
 
-pub fn undelivered(state: &dyn ClusterState) -> Vec<(String, Undelivered)> {
+pub fn undelivered(state: &View) -> Vec<(String, Undelivered)> {
     let all = notifications::list(state).into_iter();
     all.filter_map(|(document, webhook)| Some((document.path.clone(), webhook.undelivered?))).collect()
 }

@@ -5,7 +5,7 @@ mod tests;
 
 use std::time::Duration;
 
-use skep_backend::exposure::{Exposure, declines};
+use skep_core::exposure::{Exposure, declines};
 use skep_proto::command_line::quote;
 use skep_proto::labels::BACKUP_LABEL;
 use skep_proto::model::backup::{BackupHistory, StateBackups};

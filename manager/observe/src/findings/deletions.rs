@@ -52,7 +52,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
 
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_proto::model::secret::SecretData;
 
     use super::*;

@@ -117,7 +117,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_proto::model::secret::SecretData;
 
     use crate::findings::{Outputs, find, summary};

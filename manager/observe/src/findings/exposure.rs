@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle, declines};
-use skep_backend::state::ClusterState;
+use skep_core::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle, declines};
+use skep_core::view::View;
 use skep_proto::command_line::quote;
 use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
 use skep_proto::model::doctor::Outcome;
@@ -48,7 +48,7 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores).chain(empty_starts).chain(waiting)
 }
 
-pub fn failed_restores(state: &dyn ClusterState) -> Vec<FailedRestore> {
+pub fn failed_restores(state: &View) -> Vec<FailedRestore> {
     let failed = |document: Arc<Document>| {
         let job = document.read::<Points>().ok()?.job.filter(|job| matches!(job.work, Work::Restore(_)))?;
         Some(FailedRestore { stack: document.namespace().to_owned(), at: document.meta.updated_at, error: job.error? })

@@ -89,7 +89,7 @@ mod tests {
     /// The code and the first command of each finding about a service.
     fn found(world: &mut World) -> Vec<(Code, String)> {
         world.settle();
-        let all = find(&overview_of(&View(world.view()), &[]), &Outputs::new()).into_iter();
+        let all = find(&overview_of(&View::new(world.view()), &[]), &Outputs::new()).into_iter();
         let command =
             |finding: &Finding| finding.advice.iter().map(|one| one.command.clone()).find(|one| !one.is_empty());
         all.filter(|finding| matches!(finding.object, Object::Service(_)))

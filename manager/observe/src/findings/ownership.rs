@@ -1,6 +1,6 @@
 //! Stacks that were given to a token, a repository or an account, and that share something with another stack.
 
-use skep_backend::ownership::Conflict;
+use skep_core::ownership::Conflict;
 use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};

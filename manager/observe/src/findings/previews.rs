@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Finding, Object, Subject};
@@ -11,7 +11,7 @@ use skep_proto::model::stack::previews::Previews;
 use crate::overview::Overview;
 
 /// A document that cannot be read is a finding of its own.
-pub fn stacks(state: &dyn ClusterState) -> BTreeSet<String> {
+pub fn stacks(state: &View) -> BTreeSet<String> {
     let all = state.documents(&Kind::Previews.prefix()).into_iter().filter_map(|one| one.read::<Previews>().ok());
     all.flat_map(|previews| previews.stacks.into_keys()).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
@@ -16,7 +16,7 @@ use crate::overview::{Audience, Overview};
 const SHOWN_FOR: Duration = Duration::from_secs(3600);
 
 /// By stack.
-pub fn last(state: &dyn ClusterState, audience: Audience) -> BTreeMap<String, (Meta, Release)> {
+pub fn last(state: &View, audience: Audience) -> BTreeMap<String, (Meta, Release)> {
     let all = state.documents(&Kind::Release.prefix());
     let shown = |document: &Arc<Document>| {
         let mut release = document.read::<Release>().ok().filter(|release| !release.is_unjudged)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
@@ -15,7 +15,7 @@ use crate::overview::Overview;
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 /// Each stack, the time of its document's last change, and the content.
-pub fn stored(state: &dyn ClusterState) -> Vec<(String, Timestamp, Follow)> {
+pub fn stored(state: &View) -> Vec<(String, Timestamp, Follow)> {
     let all = state.documents(&Kind::Follow.prefix());
     all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.meta.updated_at, one.read().ok()?))).collect()
 }

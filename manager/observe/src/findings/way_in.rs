@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::command_line::quote;
 use skep_proto::labels::PUBLIC_ADDRESS_LABEL;
 use skep_proto::model::Timestamp;
@@ -30,7 +30,7 @@ pub struct WayInOverview {
 }
 
 /// An unreadable document has a finding of its own.
-pub fn stored(state: &dyn ClusterState) -> Option<WayInOverview> {
+pub fn stored(state: &View) -> Option<WayInOverview> {
     let cluster = state.cluster()?;
     let settings = cluster.gateway.as_ref().filter(|own| own.records.is_some() || own.floating.is_some())?.clone();
     let (nodes, since) = match state.document(&WayIn::path()) {

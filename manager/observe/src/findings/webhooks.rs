@@ -150,7 +150,7 @@ fn endpoint(overview: &Overview, task: &Task) -> Option<EndpointView> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_proto::model::document::Stored;
     use skep_proto::model::kube::namespace::{KubeService, Workload};
     use skep_proto::model::kube::selector::Selector;

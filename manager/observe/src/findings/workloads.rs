@@ -102,7 +102,7 @@ pub fn failed_job(service: &ServiceOverview) -> Option<Finding> {
 mod tests {
     use std::sync::Arc;
 
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_proto::model::document::{Kind, Stored};
     use skep_proto::model::pod::PodContainer;
     use skep_proto::model::status::{PodStatus, TaskPhase};

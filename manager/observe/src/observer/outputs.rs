@@ -12,7 +12,7 @@ use skep_proto::model::{ContainerId, ServiceId, Task, TaskId};
 
 use crate::findings::{Outputs, tasks_to_read};
 use crate::overview::Overview;
-use skep_backend::control::TaskView;
+use skep_backend::swarm::TaskView;
 use skep_operations::Backend;
 use skep_operations::logs::ServiceLogItem;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::document::Cause;
 use skep_proto::model::{Document, DocumentId, Timestamp};
 
@@ -43,7 +43,7 @@ pub struct Deletion {
 }
 
 impl DocumentChecks {
-    pub(super) fn new(state: &dyn ClusterState, earlier: Option<&Self>) -> Self {
+    pub(super) fn new(state: &View, earlier: Option<&Self>) -> Self {
         let mut checks = Self::default();
         for document in state.documents("") {
             let key = (document.id, document.meta.version.0);

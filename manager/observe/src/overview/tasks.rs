@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use skep_backend::state::{ClusterState, TasksRevision};
+use skep_core::store::TasksRevision;
+use skep_core::view::View;
 use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeId, ServiceId, Task, TaskState, Timestamp};
 
@@ -30,7 +31,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn read(state: &dyn ClusterState, service: ServiceId, audience: Audience) -> Self {
+    pub(super) fn read(state: &View, service: ServiceId, audience: Audience) -> Self {
         let mut tasks = Self { revision: state.tasks_revision(service), ..Self::default() };
         let mut all = state.tasks_of(service);
         if audience == Audience::Viewers {
@@ -50,7 +51,7 @@ impl Tasks {
         Self { last_failure: failed.map(|task| task.status.at).chain(crashes).max(), all, ..tasks }
     }
 
-    pub(super) fn is_current(&self, state: &dyn ClusterState, service: ServiceId) -> bool {
+    pub(super) fn is_current(&self, state: &View, service: ServiceId) -> bool {
         self.revision.is_some() && self.revision == state.tasks_revision(service)
     }
 }

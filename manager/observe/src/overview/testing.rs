@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_backend::control::ManagerStatus;
-use skep_backend::state::ClusterState;
+use skep_backend::swarm::ManagerStatus;
+use skep_core::view::View;
 #[cfg(test)]
 pub use skep_core::world::sample::Sample;
 use skep_proto::model::transfer::{MoveFailure, TransferReport, TransferStage};
@@ -24,7 +24,7 @@ impl Observed for Sample {
 }
 
 /// The first manager that is not `unreachable` leads.
-pub fn overview_of(state: &dyn ClusterState, unreachable: &[NodeId]) -> Overview {
+pub fn overview_of(state: &View, unreachable: &[NodeId]) -> Overview {
     let managers: Vec<_> = state.nodes().iter().filter_map(|node| Some((node.id, node.manager?.address))).collect();
     let leader = managers.iter().map(|(id, _)| *id).find(|id| !unreachable.contains(id));
     let status = |(id, address)| {

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rand::seq::{IteratorRandom, SliceRandom};
 use skep_backend::image_transfer::SharedManifest;
-use skep_backend::remote::{NodeImage, RemoteImages};
+use skep_control::remote::{NodeImage, RemoteImages};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{ContainerSpec, Node, NodeId, NodeState, TaskSpec, TaskState};

@@ -8,8 +8,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use skep_backend::control::ControlError;
-use skep_backend::stacks::StackPlanner;
 use skep_core::assignments::derive::is_in_mesh;
 use skep_core::volumes::orders;
 use skep_identity::Identity;
@@ -27,6 +25,8 @@ use crate::store::State;
 pub use finder::Finder;
 use finder::Found;
 use needed::NeededImages;
+use skep_core::stacks::StackPlanner;
+use skep_proto::ControlError;
 
 /// Blobs that this manager forwards at a time, so that images do not fill its line.
 const TRANSFERS: usize = 8;

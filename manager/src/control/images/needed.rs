@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skep_backend::stacks::StackPlanner;
+use skep_core::stacks::StackPlanner;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::Kind;
 use skep_proto::model::image_transfer::repository_of_stack;
@@ -49,7 +49,7 @@ impl NeededImages {
         let sources: Vec<_> = configs.chain(releases).collect();
         let mut known = self.of_revisions.lock();
         if known.sources != sources {
-            let view = View(state);
+            let view = View::new(state);
             let images: BTreeSet<_> = self.planners.iter().flat_map(|planner| planner.kept_images(&view)).collect();
             *known = RevisionImages { sources, keys: images.iter().map(|image| key(image)).collect() };
         }

@@ -16,14 +16,14 @@ use parking_lot::Mutex;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use skep_backend::BoxDuplex;
-use skep_backend::control::ControlError;
-use skep_backend::remote::EngineStreams;
 use skep_proto::model::NodeId;
 use skep_proto::model::session::OpenStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 pub use relay::Relay;
+use skep_control::remote::EngineStreams;
+use skep_proto::ControlError;
 
 /// How long a node may take to open a stream.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_manifest::reader::is_stack_name;
 use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::stack::wanted::Wanted;
@@ -39,7 +39,7 @@ impl Stacks {
 fn admit(
     mut request: Request,
     limit: Option<&StackLimit>,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Result<ControlFlow<Answer, Admitted>, StackError> {
     check(&request)?;
     if let Some(limit) = limit {

@@ -4,9 +4,9 @@
 //! cannot change the decision.
 
 use futures_util::{StreamExt, stream};
-use skep_backend::apply::{Change, Object};
-use skep_backend::control::Resolve;
-use skep_backend::gateway;
+use skep_control::gateway;
+use skep_core::apply::{ApplyChange, Object};
+use skep_core::stacks::Resolve;
 use skep_proto::model::Dialect;
 
 use super::gather::Gathered;
@@ -18,12 +18,12 @@ const PARALLEL_PINS: usize = 16;
 
 pub(super) struct Completed {
     /// The decided changes, as they are stored.
-    pub changes: Vec<Change>,
+    pub changes: Vec<ApplyChange>,
     pub warnings: Vec<String>,
 }
 
 impl Stacks {
-    pub(super) async fn complete(&self, gathered: &Gathered, decided: &[Change]) -> Completed {
+    pub(super) async fn complete(&self, gathered: &Gathered, decided: &[ApplyChange]) -> Completed {
         let Gathered { request, remarks, .. } = gathered;
         let mut changes = decided.to_vec();
         let mut warnings = Vec::new();
@@ -33,20 +33,20 @@ impl Stacks {
         if request.wanted.has(Dialect::Compose)
             && let Some(surveys) = self.surveys.as_deref()
         {
-            ports::record(surveys, &*self.documents.state(), &remarks.takeover, &mut changes).await;
-            ports::record_pages(surveys, &*self.documents.state(), &mut changes).await;
+            ports::record(surveys, &self.documents.state(), &remarks.takeover, &mut changes).await;
+            ports::record_pages(surveys, &self.documents.state(), &mut changes).await;
         }
         let state = self.documents.state();
-        warnings.extend(changes.iter().filter_map(Change::service).find_map(|spec| gateway::terms(spec, &*state)));
+        warnings.extend(changes.iter().filter_map(ApplyChange::service).find_map(|spec| gateway::terms(spec, &state)));
         Completed { changes, warnings }
     }
 
     /// Pins the images of new and changed services. What a name stands for depends on the node that the user works on.
     /// Returns warnings.
-    async fn pin(&self, changes: &mut [Change]) -> Vec<String> {
+    async fn pin(&self, changes: &mut [ApplyChange]) -> Vec<String> {
         let Some(backend) = &self.backend else { return Vec::new() };
         let mut searches = Vec::new();
-        for Change { name, wanted, .. } in changes {
+        for ApplyChange { name, wanted, .. } in changes {
             if let Object::Service { spec, replaces, .. } = wanted {
                 let changed = replaces.is_some().then_some(name.as_str());
                 searches.push(backend.pin_images(spec, changed, Resolve::Changed));

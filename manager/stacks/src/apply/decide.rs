@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_backend::apply::{Apply, Proposal, Remarks};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{Apply, Proposal, Remarks};
+use skep_core::view::View;
 use skep_docker_json::plan::Shown;
 use skep_docker_json::time::rfc3339;
 
@@ -25,7 +25,7 @@ impl Stacks {
     }
 }
 
-fn decide(gathered: &Gathered, limit: Option<&StackLimit>, state: &dyn ClusterState) -> Result<Decision, StackError> {
+fn decide(gathered: &Gathered, limit: Option<&StackLimit>, state: &View) -> Result<Decision, StackError> {
     let request = &gathered.request;
     let stack = &request.wanted.name;
     if !request.dry_run && release::is_changing(state, stack) {
@@ -48,15 +48,15 @@ pub fn plan(
     request: &Request,
     mut remarks: Remarks,
     revisions: &Unpacked,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Result<Decision, StackError> {
     let stack = &request.wanted.name;
     let history = revisions.history(state, stack)?;
     let is_outdated = history.last_number() != request.last_revision;
     remarks.notes.extend(protection::note(&request.wanted, state)?);
     remarks.notes.extend(protection::failed_restore(stack, state));
-    let skep_backend::apply::Decision { plan, refusals, warnings, dropped_hosts, accepted, mut apply } =
-        state.decide_apply(&request.proposal(), history, remarks)?;
+    let skep_core::apply::Decision { plan, refusals, warnings, dropped_hosts, accepted, mut apply } =
+        skep_core::apply::decide(&request.proposal(), history, remarks, state)?;
     if is_outdated && accepted.is_some() {
         return Err(StackError::Conflict(stack.clone()));
     }

@@ -6,8 +6,8 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 
-use skep_backend::ControlError;
-use skep_backend::apply::Remarks;
+use skep_core::apply::Remarks;
+use skep_proto::ControlError;
 use skep_proto::model::Dialect;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::image_transfer::ImageCopies;
@@ -78,7 +78,7 @@ impl Stacks {
 
         let mut shortfall = Shortfall::new(&request, admitted.omissions.clone());
         shortfall.images = unpulled;
-        shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
+        shortfall.find_images(self.backend.as_ref(), &request, &self.documents.state()).await;
         Ok(Continue(Gathered { request, revisions, remarks, files, missing_images, shortfall, bridges, warnings }))
     }
 
@@ -92,7 +92,7 @@ impl Stacks {
         {
             unpulled = pulls::pin(admitted.due_pulls.clone(), backend, &mut request.wanted).await?;
             let state = self.documents.state();
-            warnings = admitted.open_images.pin(backend, &*state, &mut request.wanted, request.resolve).await;
+            warnings = admitted.open_images.pin(backend, &state, &mut request.wanted, request.resolve).await;
         }
         Ok(Pinned { request, unpulled, warnings })
     }
@@ -113,8 +113,8 @@ impl Stacks {
             return Ok(Vec::new());
         };
         let state = self.documents.state();
-        networks::share(wanted, remarks, &*state);
-        networks::adopt(backend, wanted, remarks, &*state).await.map_err(internal)
+        networks::share(wanted, remarks, &state);
+        networks::adopt(backend, wanted, remarks, &state).await.map_err(internal)
     }
 
     /// See [`Remarks::misdirected`].
@@ -124,7 +124,7 @@ impl Stacks {
             return Vec::new();
         }
         let state = self.documents.state();
-        ports::misdirected(surveys, &*state, &request.wanted).await
+        ports::misdirected(surveys, &state, &request.wanted).await
     }
 
     /// Refuses a rollback whose images are gone. This node may be the only one that has those of an apply, and never
@@ -135,13 +135,13 @@ impl Stacks {
             backend.engine.mark_stack_images(&request.wanted.name, self.own_images(&request.wanted)).await;
         }
         let state = self.documents.state();
-        if request.wanted.is_rollback { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
+        if request.wanted.is_rollback { kept_images::missing(backend, request, &state).await } else { Vec::new() }
     }
 
     /// A limited token may name any image, but must not have those of others marked, which leads to their removal.
     fn own_images(&self, wanted: &Wanted) -> Vec<String> {
         let state = self.documents.state();
-        let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
+        let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &state));
         kept_images::of_stack(wanted).into_iter().filter(is_own).collect()
     }
 
@@ -154,7 +154,7 @@ impl Stacks {
         let state = self.documents.state();
         let mut warnings = Vec::new();
         for image in self.own_images(&request.wanted).iter().filter(|image| request.is_built(image)) {
-            let ImageCopies { error, .. } = images::secure(backend, &*state, image, &request.wanted.name).await?;
+            let ImageCopies { error, .. } = images::secure(backend, &state, image, &request.wanted.name).await?;
             if !error.is_empty() {
                 warnings.push(format!("the image {image} has no second copy yet: {error}"));
             }

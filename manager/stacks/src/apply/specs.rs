@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use skep_backend::apply::SpecRules;
+use skep_core::apply::SpecRules;
 use skep_docker_json::RequestError;
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::validate;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_backend::ControlError;
-use skep_backend::apply::Apply;
+use skep_core::apply::Apply;
+use skep_proto::ControlError;
 use skep_proto::model::stack::{self, Stack};
 
 use super::complete::Completed;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::sent_files::{SentFiles, SentPart};
 
@@ -20,7 +20,7 @@ pub struct Known {
 }
 
 impl Known {
-    pub fn of(state: &dyn ClusterState, stack: &str, revisions: &Unpacked) -> Result<Self, StackError> {
+    pub fn of(state: &View, stack: &str, revisions: &Unpacked) -> Result<Self, StackError> {
         let mut known = Self::default();
         for service in state.services().iter().filter(|service| service.spec.annotations.is_of(stack)) {
             for mount in service.spec.task.containers.iter().flat_map(|container| &container.mounts) {

@@ -227,7 +227,7 @@ pub async fn receive(backend: &Backend, stack: &str, base: &str, upload: Archive
     if !is_stack_name(stack) || base.is_some_and(|base| !is_image_of(base, stack)) {
         let text =
             format!("{stack:?} is not a valid name of a stack, or the base of the upload is not one of its images");
-        return Err(skep_backend::ControlError::InvalidArgument(text).into());
+        return Err(skep_proto::ControlError::InvalidArgument(text).into());
     }
     Ok(Uploaded { image: backend.engine.receive_files(&repository(stack), base, upload).await? })
 }

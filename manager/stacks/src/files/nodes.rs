@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use skep_backend::Documents;
+use skep_control::Documents;
 use skep_operations::Backend;
 use skep_proto::model::sent_files::{Ask, Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::{Node, NodeId, NodeState};

@@ -280,7 +280,7 @@ fn a_limited_token_names_neither_the_files_of_other_stacks_nor_paths_of_nodes() 
         let mut request = cluster.request("services: {web: {image: x, volumes: [/m]}}");
         request.wanted.services.values_mut().for_each(|spec| layout::set(spec, "/m", &files));
         let limit = crate::StackLimit::of_token([STACK.to_owned()]);
-        limit.check_request(&request, &*cluster.state()).map_err(|error| error.to_string())
+        limit.check_request(&request, &cluster.state()).map_err(|error| error.to_string())
     };
     let of = |stack: &str| {
         let image = format!("{}@{}", repository(stack), Digest::of(b""));

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::follow::Follow;
 
 /// GitHub sends no larger request.
@@ -49,7 +49,7 @@ fn signing_key(secret: &str) -> Vec<u8> {
 
 impl<'a, H: Fn(&str) -> Option<&'a str>> Verifier<H> {
     /// `None` for a stack that follows no repository.
-    pub fn of(state: &dyn ClusterState, stack: &str, header: H) -> Option<Self> {
+    pub fn of(state: &View, stack: &str, header: H) -> Option<Self> {
         let follow: Follow = state.document(&Follow::path(stack))?.read().ok()?;
         Some(Self::new(follow.hook_secret.0, header))
     }

@@ -16,8 +16,6 @@ mod tests;
 mod verdict;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents::change;
 use skep_proto::model::Version;
@@ -28,6 +26,9 @@ use skep_proto::model::stack::rights::Rights;
 
 pub use deployment::{Failure, Head, Order, Report};
 pub use runner::{Deployer, Follower, LookError};
+use skep_control::{ControlPlane, Documents};
+use skep_core::view::View;
+use skep_proto::ControlError;
 pub use source::{AddressError, FollowOption, FollowRequest, MIN_INTERVAL, address};
 
 use crate::StackError;
@@ -86,7 +87,7 @@ pub async fn follow(control: &dyn ControlPlane, stack: &str, request: FollowRequ
     settings::change(control, stack, &request.settings).await?;
     let follow = change(control, (stack, NAME), next).await?;
     Ok(Followed {
-        following: shown(&*control.current_state().await?, stack, &follow),
+        following: shown(&control.current_state().await?, stack, &follow),
         hook_secret: follow.hook_secret.0,
     })
 }
@@ -158,12 +159,12 @@ fn not_followed(stack: &str) -> ControlError {
 }
 
 /// By stack. One that cannot be read is a finding.
-pub fn list(state: &dyn ClusterState) -> Vec<Following> {
+pub fn list(state: &View) -> Vec<Following> {
     let all = state.documents(&Kind::Follow.prefix());
     all.iter().filter_map(|stored| Some(shown(state, stored.namespace(), &stored.read().ok()?))).collect()
 }
 
-fn shown(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Following {
+fn shown(state: &View, stack: &str, follow: &Follow) -> Following {
     let Source { url, branch, files, interval, is_admin, no_build, ssh_key, .. } = follow.source.clone();
     let Settings { variables, rights } = settings::show(state, stack).unwrap_or_default();
     // A weak secret could be guessed from the hash.
@@ -190,7 +191,7 @@ fn shown(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Following {
 }
 
 /// See [`Following::replaced_by`].
-fn replaced_by(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Option<u64> {
+fn replaced_by(state: &View, stack: &str, follow: &Follow) -> Option<u64> {
     let own = follow.released.as_ref()?.revision?;
     let history = crate::revisions::history(state, stack).ok()?;
     history.revisions.iter().rfind(|one| !one.is_amendment).map(|last| last.number).filter(|last| *last > own)

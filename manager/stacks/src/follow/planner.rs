@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_backend::duties::{AT_ONCE, Runs};
-use skep_backend::state::ClusterState;
+use skep_control::duties::{AT_ONCE, Runs};
+use skep_core::view::View;
 use skep_proto::digest::Digest;
 use skep_proto::model::document::Kind;
 use skep_proto::model::follow::{Follow, Phase};
@@ -47,7 +47,7 @@ impl Attempt {
     }
 }
 
-pub fn jobs(state: &dyn ClusterState) -> BTreeSet<FollowJob> {
+pub fn jobs(state: &View) -> BTreeSet<FollowJob> {
     let mut jobs = BTreeSet::new();
     for document in state.documents(&Kind::Follow.prefix()) {
         // One that cannot be read is a finding.
@@ -63,7 +63,7 @@ pub fn jobs(state: &dyn ClusterState) -> BTreeSet<FollowJob> {
     jobs
 }
 
-pub fn due_at(state: &dyn ClusterState, job: &FollowJob, runs: Runs<AwaitedRelease>) -> Option<Timestamp> {
+pub fn due_at(state: &View, job: &FollowJob, runs: Runs<AwaitedRelease>) -> Option<Timestamp> {
     // A new leader looks at every repository, and continues every deployment.
     let Some(done) = runs.done else { return Some(runs.retry_at(RETRY)) };
     let follow: Follow = state.document(&Follow::path(&job.stack))?.read().ok()?;
@@ -88,8 +88,8 @@ pub fn awaited(runs: Runs<AwaitedRelease>) -> Option<Awaited> {
 
 #[cfg(test)]
 mod tests {
-    use skep_backend::duties::Outcome;
-    use skep_backend::stacks::{Draft, Step};
+    use skep_control::duties::Outcome;
+    use skep_core::stacks::{Draft, Step};
     use skep_proto::model::follow::{ApplyFlags, Deployment, NAME, Source};
 
     use super::*;
@@ -103,7 +103,7 @@ mod tests {
             None => Draft::create(STACK, NAME, follow),
         };
         cluster.execute(Step::Put(draft).into()).unwrap();
-        jobs(&*cluster.state()).into_iter().collect()
+        jobs(&cluster.state()).into_iter().collect()
     }
 
     #[test]
@@ -113,35 +113,35 @@ mod tests {
         let mut follow = Follow { source: Source { interval: 60, ..Source::default() }, ..Follow::default() };
         let look = put(&mut cluster, &follow).remove(0);
         let looked = Runs::default().with(Outcome::Done(None), now);
-        assert_eq!(due_at(&*cluster.state(), &look, Runs::default()), Some(AT_ONCE));
-        assert_eq!(due_at(&*cluster.state(), &look, looked), Some(now.after(Duration::from_secs(60))));
+        assert_eq!(due_at(&cluster.state(), &look, Runs::default()), Some(AT_ONCE));
+        assert_eq!(due_at(&cluster.state(), &look, looked), Some(now.after(Duration::from_secs(60))));
 
         follow.requests += 1;
         assert_eq!(put(&mut cluster, &follow), std::slice::from_ref(&look));
-        assert_eq!(due_at(&*cluster.state(), &look, looked), Some(now));
-        assert_eq!(due_at(&*cluster.state(), &look, looked.with(Outcome::Failed, now)), Some(now.after(RETRY)));
+        assert_eq!(due_at(&cluster.state(), &look, looked), Some(now));
+        assert_eq!(due_at(&cluster.state(), &look, looked.with(Outcome::Failed, now)), Some(now.after(RETRY)));
 
         follow.served = follow.requests;
         follow.source.interval = 0;
         let by_webhook = put(&mut cluster, &follow).remove(0);
         assert_ne!(by_webhook, look);
-        assert_eq!(due_at(&*cluster.state(), &by_webhook, looked), None);
+        assert_eq!(due_at(&cluster.state(), &by_webhook, looked), None);
     }
 
     #[test]
     fn a_deployment_waits_for_the_verdict_or_its_timeout() {
         let mut cluster = Cluster::new();
         cluster.store(&cluster.request("services: {web: {image: 'web:1'}}"));
-        let release = StoredRelease::all(&*cluster.state(), STACK).remove(0).release;
+        let release = StoredRelease::all(&cluster.state(), STACK).remove(0).release;
         let flags = Some(ApplyFlags { timeout: Some("90s".into()), ..ApplyFlags::default() });
         let revision = Some(release.revision);
         let current = Deployment { phase: Phase::Releasing, revision, flags, ..Deployment::default() };
         let job = put(&mut cluster, &Follow { current: Some(current), ..Follow::default() }).remove(1);
         let now = cluster.world.now;
         let waiting = Runs::default().with(Outcome::Done(Some(release.number)), now);
-        assert_eq!(due_at(&*cluster.state(), &job, Runs::default()), Some(AT_ONCE));
-        assert_eq!(due_at(&*cluster.state(), &job, waiting), Some(now.after(Duration::from_secs(90))));
+        assert_eq!(due_at(&cluster.state(), &job, Runs::default()), Some(AT_ONCE));
+        assert_eq!(due_at(&cluster.state(), &job, waiting), Some(now.after(Duration::from_secs(90))));
         cluster.settle();
-        assert_eq!(due_at(&*cluster.state(), &job, waiting), Some(AT_ONCE));
+        assert_eq!(due_at(&cluster.state(), &job, waiting), Some(AT_ONCE));
     }
 }

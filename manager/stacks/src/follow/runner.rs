@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::ControlError;
-use skep_backend::duties::{Duty, Outcome, Runs};
-use skep_backend::state::ClusterState;
+use skep_control::duties::{Duty, Outcome, Runs};
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::documents::change;
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 use skep_proto::model::follow::{Cause, Deployment, Follow, NAME, Phase};
 use skep_proto::model::stack::previews::PREFIX;
@@ -79,12 +79,12 @@ impl Duty for Follower {
     /// Clients wait for these jobs.
     const PLAN_INTERVAL: Duration = Duration::from_millis(200);
 
-    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<FollowJob> {
-        planner::jobs(&**state)
+    fn jobs(&self, state: &Arc<View>) -> BTreeSet<FollowJob> {
+        planner::jobs(state)
     }
 
-    fn due_at(&self, state: &Arc<dyn ClusterState>, job: &FollowJob, runs: Runs<AwaitedRelease>) -> Option<Timestamp> {
-        planner::due_at(&**state, job, runs)
+    fn due_at(&self, state: &Arc<View>, job: &FollowJob, runs: Runs<AwaitedRelease>) -> Option<Timestamp> {
+        planner::due_at(state, job, runs)
     }
 
     async fn run(self: Arc<Self>, job: FollowJob, runs: Runs<AwaitedRelease>) -> Outcome<AwaitedRelease> {
@@ -140,11 +140,11 @@ impl Follower {
         let control = self.backend.control()?;
         if current.phase == Phase::Releasing {
             let state = control.state();
-            let verdict = verdict::of(&*state, stack, &current, awaited);
+            let verdict = verdict::of(&state, stack, &current, awaited);
             outcome = match verdict {
                 Verdict::Open { release, .. } => return Ok(Some(release)),
                 Verdict::Succeeded => Ok(()),
-                Verdict::Failed(reason) => Err(verdict::failure(&self.backend, &*state, stack, reason).await),
+                Verdict::Failed(reason) => Err(verdict::failure(&self.backend, &state, stack, reason).await),
             };
         }
         let failure = outcome.err();
@@ -204,8 +204,8 @@ impl Follower {
             no_build: follow.source.no_build,
             flags: current.flags.clone().unwrap_or_default(),
             is_requested: current.flags.is_some(),
-            vault: Vault::of(&*state, stack).map_err(|error| Failure::new(Cause::Refused, error.to_string()))?,
-            held: deployment::held(follow, super::replaced_by(&*state, stack, follow).is_some()),
+            vault: Vault::of(&state, stack).map_err(|error| Failure::new(Cause::Refused, error.to_string()))?,
+            held: deployment::held(follow, super::replaced_by(&state, stack, follow).is_some()),
         })
     }
 

@@ -236,7 +236,7 @@ fn a_viewer_reads_the_cause_and_nothing_of_the_files() {
     leader.report(Report::Plan("planted".into()));
     leader.report(Report::Warnings(vec!["planted".into()]));
     leader.end(Some(Cause::Rights { rights: ["label:a=planted".parse().unwrap()].into() }));
-    let whole = serde_json::json!(shown(&*Cluster::new().state(), "shop", &leader.follow));
+    let whole = serde_json::json!(shown(&Cluster::new().state(), "shop", &leader.follow));
     let visible = skep_docker_json::visible::show("Following", whole).to_string();
     assert!(!visible.contains("planted"), "{visible}");
     let last = serde_json::from_str::<Following>(&visible).unwrap().last.unwrap();

@@ -1,6 +1,6 @@
 //! The end of a deployment: the verdict on the release that its commit has begun.
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::model::Timestamp;
 use skep_proto::model::follow::{Cause, Deployment};
@@ -40,7 +40,7 @@ pub enum Reason {
 }
 
 /// The verdict on a deployment whose apply was accepted. Pure.
-pub fn of(state: &dyn ClusterState, stack: &str, current: &Deployment, awaited: Option<Awaited>) -> Verdict {
+pub fn of(state: &View, stack: &str, current: &Deployment, awaited: Option<Awaited>) -> Verdict {
     let failed = |text: String| Verdict::Failed(Reason::Other(text));
     let own = match awaited {
         Some(awaited) => StoredRelease::numbered(state, stack, awaited.release),
@@ -75,7 +75,7 @@ pub fn of(state: &dyn ClusterState, stack: &str, current: &Deployment, awaited: 
 }
 
 /// What is recorded of a failed release.
-pub async fn failure(backend: &Backend, state: &dyn ClusterState, stack: &str, reason: Reason) -> Failure {
+pub async fn failure(backend: &Backend, state: &View, stack: &str, reason: Reason) -> Failure {
     let text = match reason {
         Reason::Release(failure) => explained(backend, stack, &failure).await,
         Reason::Other(text) => text,

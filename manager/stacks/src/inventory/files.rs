@@ -1,8 +1,8 @@
 //! Finds the node and the place of a file by the path that the Compose file uses. Pure.
 
 use serde::Deserialize;
-use skep_backend::ControlError;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::stack::files::{FileCall, FileOperation, FileRoot};
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{NodeId, NodeState};
@@ -23,7 +23,7 @@ pub struct FileName {
 /// # Errors
 /// Unless exactly one node has it, and is up.
 pub fn locate(
-    state: &dyn ClusterState,
+    state: &View,
     stack: &str,
     name: &FileName,
     operation: FileOperation,
@@ -90,7 +90,7 @@ fn on_node((storage, rest): &(&Storage, &str)) -> Option<(Option<NodeId>, String
 }
 
 /// Its current copies.
-fn places(state: &dyn ClusterState, storage: &Storage) -> Result<Vec<(NodeId, FileRoot)>, StackError> {
+fn places(state: &View, storage: &Storage) -> Result<Vec<(NodeId, FileRoot)>, StackError> {
     let root = match &storage.kind {
         StorageKind::Copy => {
             return Err(refused("it is mounted read-only, so it has exactly the files of the last apply".into()));

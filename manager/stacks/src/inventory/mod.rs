@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
-use skep_backend::stack_storage::{known, of_others};
-use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_control::state::Followed;
+use skep_core::stack_storage::{known, of_others};
+use skep_core::view::View;
 use skep_operations::documents;
+use skep_proto::ControlError;
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::{NodeId, NodeState};
@@ -38,7 +40,7 @@ pub struct Listed {
 
 /// # Errors
 /// When the stack's document cannot be read.
-pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackError> {
+pub fn list(state: &View, stack: &str) -> Result<Vec<Listed>, StackError> {
     let mut users = BTreeMap::<String, BTreeSet<String>>::new();
     for service in state.services().iter().filter(|service| service.spec.annotations.is_of(stack)) {
         for storage in Storage::of_service(&service.spec) {
@@ -64,7 +66,7 @@ pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackE
 }
 
 /// Makes the one-offs and pre-deploy steps of a stack due again, after some of its storage was emptied.
-pub async fn note_reset(control: &dyn skep_backend::ControlPlane, stack: &str) -> Result<(), StackError> {
+pub async fn note_reset(control: &dyn skep_control::ControlPlane, stack: &str) -> Result<(), StackError> {
     use skep_proto::model::stack::{NAME, Stack};
     let state = control.current_state().await?;
     let emptied_at = state.index() + 1;
@@ -84,9 +86,9 @@ pub async fn remove(
     name: &str,
 ) -> Result<(), StackError> {
     let state = control.current_state().await?;
-    let storage = removable(&*state, stack, name)?;
+    let storage = removable(&state, stack, name)?;
     if storage.origin != Origin::External {
-        delete(control, deletions, &*state, &storage).await?;
+        delete(control, deletions, &state, &storage).await?;
     }
     let without = |stored: Option<Stack>| {
         let mut stored = stored.unwrap_or_else(|| Stack::new(stack));
@@ -101,7 +103,7 @@ pub async fn remove(
 pub(crate) async fn delete(
     control: &dyn Documents,
     deletions: &dyn Deletions,
-    state: &dyn ClusterState,
+    state: &View,
     storage: &Storage,
 ) -> Result<(), StackError> {
     for (node, volumes) in copies(state, storage) {
@@ -112,7 +114,7 @@ pub(crate) async fn delete(
     forget_volumes(control, deletions, storage).await
 }
 
-fn removable(state: &dyn ClusterState, stack: &str, name: &str) -> Result<Storage, StackError> {
+fn removable(state: &View, stack: &str, name: &str) -> Result<Storage, StackError> {
     let named = list(state, stack)?.into_iter().filter(|one| one.storage.name == name || one.storage.key() == name);
     // Of two with one name, this is the external one, which loses no data.
     let Some(Listed { storage, mut services, .. }) = named.max_by_key(|one| one.storage.key() == name) else {
@@ -147,18 +149,18 @@ async fn forget_volumes(
 ) -> Result<(), StackError> {
     let Followed { mut state, changes } = control.follow();
     let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(REPORT)));
-    while !reported(&*state, storage).is_empty() {
+    while !reported(&state, storage).is_empty() {
         let next = changes.next().await;
         state = next.ok_or_else(|| refused(&storage.name, "a node still reports its volume; try again"))?.state;
     }
-    for volume in copies(&*state, storage).into_values().flatten().collect::<BTreeSet<_>>() {
+    for volume in copies(&state, storage).into_values().flatten().collect::<BTreeSet<_>>() {
         deletions.forget_volume(&volume).await?;
     }
     Ok(())
 }
 
 /// Its volumes by node, also outdated and lost ones.
-fn copies(state: &dyn ClusterState, storage: &Storage) -> BTreeMap<NodeId, BTreeSet<String>> {
+fn copies(state: &View, storage: &Storage) -> BTreeMap<NodeId, BTreeSet<String>> {
     let mut all = reported(state, storage);
     for record in state.volumes().iter().filter(|record| storage.is_in(record.name())) {
         all.entry(record.owner).or_default().insert(record.name().to_owned());
@@ -166,7 +168,7 @@ fn copies(state: &dyn ClusterState, storage: &Storage) -> BTreeMap<NodeId, BTree
     all
 }
 
-fn reported(state: &dyn ClusterState, storage: &Storage) -> BTreeMap<NodeId, BTreeSet<String>> {
+fn reported(state: &View, storage: &Storage) -> BTreeMap<NodeId, BTreeSet<String>> {
     let mut all = BTreeMap::<_, BTreeSet<_>>::new();
     for node in state.nodes() {
         for name in node.description.local_volumes.iter().filter(|name| storage.is_in(name)) {

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use skep_backend::ownership::conflicts;
+use skep_core::ownership::conflicts;
 use skep_proto::model::document::records::TokenRecord;
 use skep_proto::model::document::{Kind as DocumentKind, Stored};
 use skep_proto::model::role::Role;
@@ -29,9 +29,9 @@ fn with_neighbour() -> Cluster {
 fn apply(cluster: &mut Cluster, file: &str) -> String {
     let request = cluster.request(file);
     let limit = StackLimit::of_token([cluster.stack.to_owned()]);
-    let checked = limit.check_request(&request, &*cluster.state()).and_then(|()| {
+    let checked = limit.check_request(&request, &cluster.state()).and_then(|()| {
         let changes = cluster.decide(&request).apply.map(|apply| apply.changes).unwrap_or_default();
-        limit.check_changes(cluster.stack, &changes, &*cluster.state())
+        limit.check_changes(cluster.stack, &changes, &cluster.state())
     });
     checked.map(|()| drop(cluster.run(request))).err().map(|error| error.to_string()).unwrap_or_default()
 }
@@ -142,10 +142,10 @@ fn a_shared_host_or_volume_is_a_conflict_once_a_stack_has_a_holder() {
     let mut cluster = with_neighbour();
     cluster
         .apply("{services: {a: {image: x, volumes: ['data:/v'], x-route: 'http://blog.test/a'}}, volumes: {data: {}}}");
-    assert_eq!(conflicts(&*cluster.state()), []);
+    assert_eq!(conflicts(&cluster.state()), []);
     let token = TokenRecord { hash: String::new(), role: Role::Viewer, expires: None, stacks: vec![OWN.into()] };
     cluster.put(&DocumentKind::Token.path("", "ci"), token.content());
-    let [found] = &conflicts(&*cluster.state())[..] else { panic!("one conflict") };
+    let [found] = &conflicts(&cluster.state())[..] else { panic!("one conflict") };
     assert_eq!((&*found.stack, &*found.what), (OWN, "the host blog.test, which the stack demo has too"));
     assert_eq!(
         skep_proto::model::stack::rights::flags(&found.rights),

@@ -1,6 +1,6 @@
 //! What is beyond the limit but can be approved, and the right that each such thing needs.
 
-use skep_backend::ownership::{Claim, Denial};
+use skep_core::ownership::{Claim, Denial};
 use skep_proto::digest::Digest;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Driver, Mount, Privileges};
@@ -130,8 +130,8 @@ mod tests {
         let unattended = Some(Unattended { unbuilt: ["demo-a".into(), "myapp:1".into()].into(), rights: [].into() });
         let request = Request { unattended, ..cluster.request(&format!("services: {{a: {{image: x, {keys}}}}}")) };
         let approved = Some(approved.split_whitespace().map(|right| right.parse().unwrap()).collect());
-        match (StackLimit { approved, ..StackLimit::of_repository(STACK, &*cluster.state()) })
-            .check_request(&request, &*cluster.state())
+        match (StackLimit { approved, ..StackLimit::of_repository(STACK, &cluster.state()) })
+            .check_request(&request, &cluster.state())
         {
             Err(StackError::NeedsRights(rights)) => rights.into_iter().map(String::from).collect::<Vec<_>>().join(" "),
             other => other.err().map(|error| error.to_string()).unwrap_or_default(),

@@ -1,8 +1,8 @@
 //! The previews of branches. Each is a stack that follows its branch, but looks at it only when the project's look has
 //! found a push. So twenty previews cost the git server one request for each interval.
 
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::view::View;
 use skep_operations::documents;
 use skep_proto::model::document::Kind;
 use skep_proto::model::follow::{Follow, NAME, Source};
@@ -30,7 +30,7 @@ pub async fn look(
     }
     let listed = deployer.other_branches(follow).await;
     let state = control.current_state().await?;
-    let followed = followed_branches(&*state, project, &follow.source);
+    let followed = followed_branches(&state, project, &follow.source);
     let heads = listed.map_err(|error| error.to_string()).and_then(|mut heads| {
         heads.retain(|branch, _| settings.matches(branch) && !followed.contains(branch));
         if heads.len() > MAX_BRANCHES {
@@ -42,7 +42,7 @@ pub async fn look(
         match &heads {
             // The change has asked for another look.
             _ if previews.settings != settings => {}
-            Ok(heads) => places::looked(previews, project, heads, |stack| super::is_taken(&*state, stack), state.now()),
+            Ok(heads) => places::looked(previews, project, heads, |stack| super::is_taken(&state, stack), state.now()),
             Err(why) => previews.problem = Some(clip(why).to_owned()),
         }
         Ok(())
@@ -59,7 +59,7 @@ pub async fn look(
 }
 
 /// The branches of the repository that other environments follow, such as that of staging.
-fn followed_branches(state: &dyn ClusterState, project: &str, source: &Source) -> Vec<String> {
+fn followed_branches(state: &View, project: &str, source: &Source) -> Vec<String> {
     let previews = super::stacks(state, project);
     let documents = state.documents(&Kind::Follow.prefix());
     let is_environment = |stack: &str| stack.starts_with(project) && !previews.contains(stack);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
-use skep_backend::state::ClusterState;
+use skep_control::duties::{AT_ONCE, Duty, Outcome, Runs};
+use skep_core::view::View;
 use skep_io::backoff::Backoff;
 use skep_operations::Backend;
 use skep_proto::model::Timestamp;
@@ -39,7 +39,7 @@ impl Duty for PreviewEnds {
     /// After a removal has forgotten its preview, it still offers the place to the waiting branches.
     const CAN_CANCEL: bool = false;
 
-    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<PreviewName> {
+    fn jobs(&self, state: &Arc<View>) -> BTreeSet<PreviewName> {
         let mut jobs = BTreeSet::new();
         for document in state.documents(&Kind::Previews.prefix()) {
             // One that cannot be read is a finding.
@@ -51,7 +51,7 @@ impl Duty for PreviewEnds {
         jobs
     }
 
-    fn due_at(&self, state: &Arc<dyn ClusterState>, job: &PreviewName, runs: Runs<()>) -> Option<Timestamp> {
+    fn due_at(&self, state: &Arc<View>, job: &PreviewName, runs: Runs<()>) -> Option<Timestamp> {
         removal_at(&state.previews(&job.project).ok()?, &job.stack, runs)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::route::Tls;
 use skep_proto::model::stack::previews::{Obstacle, Preview, Previews, Settings, environment_of};
@@ -65,7 +65,7 @@ impl Phase {
 
 /// # Errors
 /// When a document cannot be read.
-pub fn list(state: &dyn ClusterState, project: &str) -> Result<Listing, StackError> {
+pub fn list(state: &View, project: &str) -> Result<Listing, StackError> {
     let all = state.previews(project)?;
     let previews = all.stacks.iter().map(|(stack, preview)| listed(state, &all, stack, preview));
     let previews = previews.collect::<Result<_, _>>()?;
@@ -78,7 +78,7 @@ pub fn list(state: &dyn ClusterState, project: &str) -> Result<Listing, StackErr
     Ok(Listing { settings, has_password: !users.0.is_empty(), previews, waiting, problem })
 }
 
-fn listed(state: &dyn ClusterState, all: &Previews, stack: &str, preview: &Preview) -> Result<Listed, StackError> {
+fn listed(state: &View, all: &Previews, stack: &str, preview: &Preview) -> Result<Listed, StackError> {
     let mut services = state.services();
     services.retain(|service| service.spec.annotations.is_of(stack));
     let follow = state.document(&Follow::path(stack)).map(|one| one.read::<Follow>()).transpose()?.unwrap_or_default();

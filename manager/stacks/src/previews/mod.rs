@@ -26,9 +26,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, ControlPlane, Documents};
+use skep_control::state::Followed;
+use skep_control::{ControlPlane, Documents};
+use skep_core::view::View;
 use skep_operations::documents;
+use skep_proto::ControlError;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
@@ -56,17 +58,17 @@ pub async fn open(control: &dyn Documents, stack: &str) -> Result<Vec<String>, S
         return Err(StackError::Invalid(format!("{stack:?} is not the name of a preview")));
     };
     let state = control.current_state().await?;
-    let is_taken = is_taken(&*state, stack);
+    let is_taken = is_taken(&state, stack);
     let now = state.now();
     let previews = change(control, project, |previews| {
         places::take(previews, stack, is_taken, now).map_err(|why| format!("{stack} cannot begin: {why}"))
     })
     .await?;
-    if crate::revisions::history(&*state, stack)?.last().is_some() {
+    if crate::revisions::history(&state, stack)?.last().is_some() {
         return Ok(Vec::new());
     }
     let Settings { from, copies_data, age, .. } = &previews.settings;
-    let variables = inherited(&*state, from)?;
+    let variables = inherited(&state, from)?;
     let prepare = |stored: Option<Stack>| {
         let own = stored.unwrap_or_else(|| Stack::new(stack));
         let variables = variables.clone().into_iter().chain(own.variables.clone()).collect();
@@ -124,7 +126,7 @@ pub fn written(seconds: u64) -> String {
 }
 
 /// The stored variables of a stack, and those of the `.env` of its last release. `from` may be empty.
-fn inherited(state: &dyn ClusterState, from: &str) -> Result<Variables, StackError> {
+fn inherited(state: &View, from: &str) -> Result<Variables, StackError> {
     if from.is_empty() {
         return Ok(Variables::new());
     }
@@ -156,17 +158,17 @@ async fn copy_data(control: &dyn Documents, stack: &str, from: &str) -> Result<(
 }
 
 /// Whether a stack has something that the end of a preview would delete.
-fn is_taken(state: &dyn ClusterState, stack: &str) -> bool {
+fn is_taken(state: &View, stack: &str) -> bool {
     let prefix = format!("{stack}_");
     state.services().iter().any(|service| service.spec.annotations.is_of(stack))
-        || skep_backend::apply::files(state).iter().any(|file| file.annotations.is_of(stack))
+        || skep_core::apply::files(state).iter().any(|file| file.annotations.is_of(stack))
         || state.volumes().iter().any(|record| record.name().starts_with(&prefix))
         || state.stack(stack).map_or(true, |stored| !stored.storage.entries.is_empty())
         || state.document(&Follow::path(stack)).is_some()
 }
 
 /// The stacks of a project's previews.
-pub(crate) fn stacks(state: &dyn ClusterState, project: &str) -> BTreeSet<String> {
+pub(crate) fn stacks(state: &View, project: &str) -> BTreeSet<String> {
     // A document that cannot be read is a finding, and grants nothing.
     state.previews(project).map(|previews| previews.stacks.into_keys().collect()).unwrap_or_default()
 }

@@ -27,7 +27,7 @@ pub(super) async fn attempt(backend: &Backend, project: &str, stack: &str) -> Re
     let removal = StackRemoval::new(&stacks, backend, stack).without_waiting();
     let objects = removal.remove_services(&[]).await?;
     let state = control.current_state().await?;
-    check_stopped(&*state, stack)?;
+    check_stopped(&state, stack)?;
     removal.remove_others(&objects).await?;
     for document in state.documents(&Kind::ClosedRoute.prefix()) {
         if document.read::<ClosedRoute>().is_ok_and(|closed| closed.stack == stack) {
@@ -43,7 +43,7 @@ pub(super) async fn attempt(backend: &Backend, project: &str, stack: &str) -> Re
     for name in preview.copied {
         let kind = StorageKind::Volume(name.clone());
         let copy = Storage { name, kind, origin: Origin::Containers, mounts: [].into(), is_replaced: false };
-        inventory::delete(control, backend, &*control.current_state().await?, &copy).await?;
+        inventory::delete(control, backend, &control.current_state().await?, &copy).await?;
     }
     let kinds = [Kind::Follow, Kind::Release, Kind::ReleasePart, Kind::Points, Kind::Stack];
     remove_documents(control, stack, &kinds).await?;
@@ -58,7 +58,7 @@ pub(super) async fn attempt(backend: &Backend, project: &str, stack: &str) -> Re
 }
 
 /// Fails until the tasks of the removed services have ended.
-fn check_stopped(state: &dyn ClusterState, stack: &str) -> Result<(), StackError> {
+fn check_stopped(state: &View, stack: &str) -> Result<(), StackError> {
     let services = state.services_being_removed();
     let Some(service) = services.iter().find(|one| one.spec.annotations.is_of(stack)) else { return Ok(()) };
     let mut nodes = state.tasks_of(service.id).into_iter().filter_map(|task| state.node(task.node?));

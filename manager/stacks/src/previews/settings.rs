@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_proto::ControlError;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::Stack;
@@ -52,7 +53,7 @@ pub async fn configure(control: &dyn Documents, project: &str, change: &Settings
             "there is no stack {from}: apply it, or give it variables with `skep env set`"
         )));
     }
-    let last = crate::revisions::history(&*state, project)?.revisions.pop();
+    let last = crate::revisions::history(&state, project)?.revisions.pop();
     if let Some(sources) = last.and_then(|last| last.wanted.sources).filter(|sources| sources.environment.is_some()) {
         return Err(StackError::Invalid(format!(
             "{project} is an environment: previews belong to {}",

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_backend::apply::{Base64, FileContent};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{Base64, FileContent};
+use skep_core::view::View;
 use skep_proto::labels::{
     AUTOSCALE_IDLE_LABEL, AUTOSCALE_LABEL, AUTOSCALE_MAX_LABEL, AUTOSCALE_MIN_LABEL, AUTOSCALE_TOGETHER_LABEL,
     CANARY_LABEL, ROUTE_LABEL, SCHEDULE_LABEL, STACK_LABEL, SUSPENDED_LABEL,
@@ -23,7 +23,7 @@ const MIB: i64 = 1 << 20;
 const NO_INDEX: &str = "X-Robots-Tag: noindex, nofollow";
 
 /// Does nothing for a stack that is no preview.
-pub(crate) fn shape(request: &mut Request, state: &dyn ClusterState) -> Result<(), StackError> {
+pub(crate) fn shape(request: &mut Request, state: &View) -> Result<(), StackError> {
     let stack = request.wanted.name.clone();
     let Some(project) = project_of(&stack) else { return Ok(()) };
     let previews = state.previews(project)?;
@@ -120,7 +120,7 @@ fn add_users(Request { wanted, contents, .. }: &mut Request, previews: &Previews
 }
 
 /// The services get equal shares. One with a lower limit of its own leaves the rest to the others.
-fn limit_memory(wanted: &mut Wanted, total: u64, state: &dyn ClusterState) {
+fn limit_memory(wanted: &mut Wanted, total: u64, state: &View) {
     let limit =
         |spec: &ServiceSpec| spec.task.resources.limits.as_ref().map(|limits| limits.memory).filter(|bytes| *bytes > 0);
     let untouched = wanted.directives.inactive.iter().filter_map(|name| limit(&state.service_named(name)?.spec));

@@ -133,7 +133,7 @@ fn with_preview(preview: Preview) -> Cluster {
 fn every_release_of_a_preview_is_small_closed_and_unprotected() {
     let mut cluster = with_preview(Preview { is_prepared: true, ..Preview::default() });
     let mut request = cluster.request(FILE);
-    shape(&mut request, &*cluster.state()).unwrap();
+    shape(&mut request, &cluster.state()).unwrap();
     assert_eq!(cluster.run(request).refusals, []);
     let specs: Vec<_> = cluster.services().iter().map(|service| service.spec.clone()).collect();
     let limits = specs.iter().map(|spec| spec.task.resources.limits.as_ref().unwrap().memory >> 20);
@@ -152,7 +152,7 @@ fn every_release_of_a_preview_is_small_closed_and_unprotected() {
 
     let last = cluster.history().revisions.pop().unwrap();
     let mut again = crate::Request::of_rollback(&last, &last);
-    shape(&mut again, &*cluster.state()).unwrap();
+    shape(&mut again, &cluster.state()).unwrap();
     let answer = cluster.run(again);
     assert_eq!((answer.refusals, answer.plan.changes.len()), (vec![], 0), "{}", answer.text);
 }
@@ -161,7 +161,7 @@ fn every_release_of_a_preview_is_small_closed_and_unprotected() {
 fn a_preview_is_not_deployed_before_its_data_is_there_or_while_it_ends() {
     for preview in [Preview::default(), Preview { is_prepared: true, is_ending: true, ..Preview::default() }] {
         let cluster = with_preview(preview);
-        assert!(shape(&mut cluster.request(FILE), &*cluster.state()).is_err());
+        assert!(shape(&mut cluster.request(FILE), &cluster.state()).is_err());
     }
 }
 
@@ -169,9 +169,9 @@ fn a_preview_is_not_deployed_before_its_data_is_there_or_while_it_ends() {
 fn an_ordinary_stack_with_the_name_of_a_preview_stays_as_it_is() {
     let cluster = Cluster { stack: "shop-pr-2", ..with_preview(Preview::default()) };
     let mut request = cluster.request(FILE);
-    shape(&mut request, &*cluster.state()).unwrap();
+    shape(&mut request, &cluster.state()).unwrap();
     assert_eq!(request.wanted, cluster.request(FILE).wanted);
-    let limit = crate::StackLimit::of_token(["shop-pr-*".to_owned()]).with_previews(&*cluster.state());
+    let limit = crate::StackLimit::of_token(["shop-pr-*".to_owned()]).with_previews(&cluster.state());
     assert_eq!(
         ["shop-pr-1", "shop-pr-2", "shop", "shop-staging"].map(|stack| limit.has(stack)),
         [true, false, false, false]

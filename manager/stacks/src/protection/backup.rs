@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::exposure::data::{Copies, Place};
-use skep_backend::protection::{Content, PointRun};
-use skep_backend::state::ClusterState;
+use skep_backend::repositories::Content;
+use skep_core::exposure::data::{Copies, Place};
+use skep_core::view::View;
+use skep_core::volumes::parts::PointRun;
 use skep_proto::model::backup::{SavedBackup, StateBackupRequest, repository_of};
 use skep_proto::model::protection::Protection;
 use skep_proto::model::protection::retention::expired;
@@ -44,19 +45,19 @@ impl Run {
         self.wait_for_rest().await?;
         self.change_job(|job| job.stage = Stage::Saving).await?;
         let state = self.control.current_state().await?;
-        let mut point = Point::of(&*state, stack, |name| work.secret(name))?;
+        let mut point = Point::of(&state, stack, |name| work.secret(name))?;
         let policy = state.policy(stack)?.unwrap_or_default();
         point.set_objects(self.save_objects(&state)?);
         if point.wanted.services.is_empty() && point.objects.is_none() {
             return Err(no_stack(stack));
         }
-        let run = plan(&mut point, &*state, &policy, &access.target);
+        let run = plan(&mut point, &state, &policy, &access.target);
         let mut summary = Summary { stack: stack.to_owned(), revision: point.revision, ..Summary::default() };
         let SavedParts { at, sources, warnings } = self.save_parts(&run, &mut point, &mut summary).await?;
         let states = [&state, &self.control.state()];
-        let [before, after] = states.map(|state| release::beginnings(&StoredRelease::all(&**state, stack)));
+        let [before, after] = states.map(|state| release::beginnings(&StoredRelease::all(state, stack)));
         let has_changed = self.keeper.objects.as_ref().is_some_and(|objects| objects.has_changed(states, stack, at));
-        let is_new = |one: &skep_backend::release::Beginning| {
+        let is_new = |one: &skep_core::release::Beginning| {
             !before.iter().any(|old| old.document == one.document && old.at == one.at)
         };
         if has_changed || after.iter().any(|one| one.at <= at && is_new(one)) {
@@ -131,7 +132,7 @@ impl Run {
         let stack = &*self.stack;
         let has_verdict = self.wait_for(|state| {
             let is_changing = self.keeper.objects.as_ref().is_some_and(|objects| objects.is_changing(state, stack));
-            (!is_changing && StoredRelease::all(&**state, stack).iter().all(|one| !one.release.state.is_open()))
+            (!is_changing && StoredRelease::all(state, stack).iter().all(|one| !one.release.state.is_open()))
                 .then_some(())
         });
         timeout(RELEASE, has_verdict).await.unwrap_or(Ok(()))?;
@@ -237,7 +238,7 @@ impl Run {
 }
 
 /// Adds the parts to the point, still without their backups.
-pub(super) fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy, target: &str) -> PointRun {
+pub(super) fn plan(point: &mut Point, state: &View, policy: &Policy, target: &str) -> PointRun {
     let stack = point.wanted.name.clone();
     let (volumes, folders, live) = Default::default();
     let mut run = PointRun { stack, target: target.to_owned(), volumes, folders, live };

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::exposure::data::is_elsewhere;
+use skep_core::exposure::data::is_elsewhere;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::labels::{
     AUTOSCALE_LABEL, CANARY_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL, ROUTE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL,

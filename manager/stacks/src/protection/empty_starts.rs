@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::ControlPlane;
-use skep_backend::duties::{Duty, Outcome, Runs};
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_control::duties::{Duty, Outcome, Runs};
+use skep_core::view::View;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::stack::points::{EarlierBackup, PART_LINEAGE, Points, has_started_empty};
@@ -43,13 +43,13 @@ impl Duty for EmptyStarts {
     type Note = ();
     const NAME: &'static str = "empty starts";
 
-    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<Question> {
+    fn jobs(&self, state: &Arc<View>) -> BTreeSet<Question> {
         let mut questions = BTreeSet::new();
         let Some(cluster) = state.cluster().filter(|cluster| !cluster.backup_targets.is_empty()) else {
             return questions;
         };
         for record in state.volumes().into_iter().filter(|record| has_started_empty(record, state.now())) {
-            let Some(namespace) = namespace_of(&record, &**state) else { continue };
+            let Some(namespace) = namespace_of(&record, state) else { continue };
             for target in &cluster.backup_targets {
                 questions.insert(Question {
                     record: record.id,
@@ -63,7 +63,7 @@ impl Duty for EmptyStarts {
         questions
     }
 
-    fn due_at(&self, _: &Arc<dyn ClusterState>, _: &Question, runs: Runs<()>) -> Option<Timestamp> {
+    fn due_at(&self, _: &Arc<View>, _: &Question, runs: Runs<()>) -> Option<Timestamp> {
         runs.done.is_none().then_some(runs.retry_at(RETRY))
     }
 
@@ -104,7 +104,7 @@ impl EmptyStarts {
 }
 
 /// `None` unless a pod of kubectl uses the volume.
-fn namespace_of(record: &ClusterVolume, state: &dyn ClusterState) -> Option<String> {
+fn namespace_of(record: &ClusterVolume, state: &View) -> Option<String> {
     let mut users = record.users.iter().filter_map(|user| state.service_named(&user.service));
     users.find(|service| service.spec.is_of_kubectl())?.spec.annotations.labels.get(STACK_LABEL).cloned()
 }

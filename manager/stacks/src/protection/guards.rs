@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::stack::wanted::FileWanted;
@@ -13,7 +13,7 @@ use super::services;
 
 /// The labels of the present routes with guards, by the service of the point that gets them: the one that had such
 /// an address, or else the namesake. A service that would serve a closed path without a guard gets no route.
-pub fn present(point: &Point, state: &dyn ClusterState) -> Result<BTreeMap<String, Labels>, String> {
+pub fn present(point: &Point, state: &View) -> Result<BTreeMap<String, Labels>, String> {
     let mut kept = BTreeMap::new();
     for document in state.documents(&Kind::ClosedRoute.prefix()) {
         let closed = document.read::<ClosedRoute>().map_err(|error| error.to_string())?.address.to_string();

@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use skep_backend::image_transfer::SharedManifest;
-use skep_backend::protection::Content;
+use skep_backend::repositories::Content;
 use skep_operations::Backend;
 use skep_proto::chain;
 use skep_proto::digest::Digest;
@@ -79,7 +79,7 @@ impl Run {
                 if skep_proto::reference::is_builtin(&image) {
                     continue;
                 }
-                let holders = images::holders(backend, &*state, &image).await?;
+                let holders = images::holders(backend, &state, &image).await?;
                 if !images::is_local(&image, &holders, &state.local_images()?.images) {
                     continue;
                 }
@@ -120,7 +120,7 @@ impl Run {
         let (Some((backend, folder)), Some(id)) = (&self.keeper.engine, &point.blobs) else { return Ok(()) };
         let mut missing = Vec::new();
         for (image, manifest) in &point.images {
-            if images::holders(backend, &*self.control.state(), image).await?.is_empty() {
+            if images::holders(backend, &self.control.state(), image).await?.is_empty() {
                 missing.push((image, manifest));
             }
         }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use skep_backend::ControlPlane;
-use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
 use skep_backend::image_transfer::SharedManifest;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_control::duties::{AT_ONCE, Duty, Outcome, Runs};
+use skep_core::view::View;
 use skep_manifest::stack::STACK_LABEL;
 use skep_operations::{Backend, documents};
 use skep_proto::model::image_transfer::{FetchImage, ImageCopies, LocalImages};
@@ -59,18 +59,18 @@ impl Duty for ImageKeeper {
     type Note = Pass;
     const NAME: &'static str = "copies of images";
 
-    fn jobs(&self, _: &Arc<dyn ClusterState>) -> BTreeSet<()> {
+    fn jobs(&self, _: &Arc<View>) -> BTreeSet<()> {
         BTreeSet::from([()])
     }
 
-    fn due_at(&self, state: &Arc<dyn ClusterState>, _: &(), runs: Runs<Pass>) -> Option<Timestamp> {
-        next_pass(&**state, runs)
+    fn due_at(&self, state: &Arc<View>, _: &(), runs: Runs<Pass>) -> Option<Timestamp> {
+        next_pass(state, runs)
     }
 
     async fn run(self: Arc<Self>, _job: (), _: Runs<Pass>) -> Outcome<Pass> {
         // A manager leads a moment before its daemon can reach it.
         let Ok(control) = self.backend.control() else { return Outcome::Failed };
-        let fingerprint = Needs::of(&*control.state()).fingerprint;
+        let fingerprint = Needs::of(&control.state()).fingerprint;
         let mut settled = self.settled.lock().await;
         let is_complete = pass(&self.backend, &mut settled).await.unwrap_or_else(|error| {
             tracing::info!(%error, "the copies of images are not recorded");
@@ -81,7 +81,7 @@ impl Duty for ImageKeeper {
 }
 
 /// The passes begin with the first image that has a digest.
-fn next_pass(state: &dyn ClusterState, runs: Runs<Pass>) -> Option<Timestamp> {
+fn next_pass(state: &View, runs: Runs<Pass>) -> Option<Timestamp> {
     let needs = Needs::of(state);
     match runs.done {
         None => needs.has_images.then_some(AT_ONCE),
@@ -97,7 +97,7 @@ struct Needs {
 }
 
 impl Needs {
-    fn of(state: &dyn ClusterState) -> Self {
+    fn of(state: &View) -> Self {
         let services = state.services();
         let images: BTreeSet<_> = services
             .iter()
@@ -144,8 +144,8 @@ async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackErr
         *settled = Settled { since: state.now(), ..Settled::default() };
     }
     let known = state.local_images()?.images;
-    let needed = skep_io::task::spawn_blocking(move || needed(&*view)).await.map_err(crate::stacks::internal)?;
-    settled.among(keepers(&*state));
+    let needed = skep_io::task::spawn_blocking(move || needed(&view)).await.map_err(crate::stacks::internal)?;
+    settled.among(keepers(&state));
     let unneeded = forget_unneeded(&needed, &known, &mut settled.images);
     let mut is_complete = true;
     for (image, stack) in needed {
@@ -161,7 +161,7 @@ async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackErr
         if !settled.images.insert(image.clone()) && known.get(&image).is_none_or(is_safe) {
             continue;
         }
-        let survey = survey(backend, &*state, &image).await?;
+        let survey = survey(backend, &state, &image).await?;
         if !survey.unanswered.is_empty() {
             settled.images.remove(&image);
             is_complete = false;
@@ -169,7 +169,7 @@ async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackErr
             settled.unfound.insert(image.clone());
         }
         if is_local(&image, &survey.holders, &known) {
-            let copies = replicate(backend, &*state, &image, stack, &survey).await;
+            let copies = replicate(backend, &state, &image, stack, &survey).await;
             let copies = with_unanswered(copies, &survey.unanswered);
             is_complete &= copies.error.is_empty();
             if known.get(&image) != Some(&copies) {
@@ -211,7 +211,7 @@ pub async fn record(
 }
 
 /// Those of services first, then those of revisions; each with its stack.
-fn needed(state: &dyn ClusterState) -> Vec<(String, Option<String>)> {
+fn needed(state: &View) -> Vec<(String, Option<String>)> {
     let services = state.services();
     let running = services.iter().flat_map(|service| {
         service
@@ -239,7 +239,7 @@ pub fn is_local(image: &str, holders: &[(NodeId, SharedManifest)], known: &BTree
 /// Nodes that have the image, in the order of [`ASKED`].
 pub async fn holders(
     backend: &Backend,
-    state: &dyn ClusterState,
+    state: &View,
     image: &str,
 ) -> Result<Vec<(NodeId, SharedManifest)>, StackError> {
     Ok(survey(backend, state, image).await?.holders)
@@ -252,7 +252,7 @@ struct Survey {
     unanswered: Vec<NodeId>,
 }
 
-async fn survey(backend: &Backend, state: &dyn ClusterState, image: &str) -> Result<Survey, StackError> {
+async fn survey(backend: &Backend, state: &View, image: &str) -> Result<Survey, StackError> {
     let recorded = state.local_images()?.images.remove(image).unwrap_or_default().nodes;
     let users = state.services().into_iter().filter(|service| service.spec.task.images().any(|own| own == image));
     let running: BTreeSet<_> =
@@ -290,12 +290,7 @@ fn with_unanswered(mut confirmed: ImageCopies, unanswered: &[NodeId]) -> ImageCo
 }
 
 /// Has two nodes keep an image now, without waiting for the keeper's next pass.
-pub async fn secure(
-    backend: &Backend,
-    state: &dyn ClusterState,
-    image: &str,
-    stack: &str,
-) -> Result<ImageCopies, StackError> {
+pub async fn secure(backend: &Backend, state: &View, image: &str, stack: &str) -> Result<ImageCopies, StackError> {
     let survey = survey(backend, state, image).await?;
     Ok(replicate(backend, state, image, Some(stack.to_owned()), &survey).await)
 }
@@ -303,7 +298,7 @@ pub async fn secure(
 /// Returns the confirmed copies: a node that does not answer is no copy to count on.
 async fn replicate(
     backend: &Backend,
-    state: &dyn ClusterState,
+    state: &View,
     image: &str,
     stack: Option<String>,
     survey: &Survey,
@@ -348,7 +343,7 @@ async fn deliver(backend: &Backend, reference: &str, stack: Option<String>, node
         .map_err(|error| error.to_string())
 }
 
-fn keepers(state: &dyn ClusterState) -> Vec<NodeId> {
+fn keepers(state: &View) -> Vec<NodeId> {
     state.nodes().iter().filter(|node| can_keep(node)).map(|node| node.id).collect()
 }
 
@@ -365,15 +360,15 @@ mod tests {
     fn a_pass_is_due_with_the_first_digest_after_a_change_and_after_its_interval() {
         let mut cluster = Cluster::new();
         cluster.apply("services: {web: {image: 'web:1'}}");
-        assert_eq!(next_pass(&*cluster.state(), Runs::default()), None);
+        assert_eq!(next_pass(&cluster.state(), Runs::default()), None);
         let now = cluster.world.now;
-        let fingerprint = Needs::of(&*cluster.state()).fingerprint;
+        let fingerprint = Needs::of(&cluster.state()).fingerprint;
         let passed = |is_complete| Runs::default().with(Outcome::Done(Pass { fingerprint, is_complete }), now);
-        assert_eq!(next_pass(&*cluster.state(), passed(true)), Some(now.after(INTERVAL)));
-        assert_eq!(next_pass(&*cluster.state(), passed(false)), Some(now.after(RETRY)));
+        assert_eq!(next_pass(&cluster.state(), passed(true)), Some(now.after(INTERVAL)));
+        assert_eq!(next_pass(&cluster.state(), passed(false)), Some(now.after(RETRY)));
         cluster.apply(&format!("services: {{web: {{image: 'web@sha256:{}'}}}}", "a".repeat(64)));
-        assert_eq!(next_pass(&*cluster.state(), Runs::default()), Some(AT_ONCE));
-        assert_eq!(next_pass(&*cluster.state(), passed(true)), Some(AT_ONCE));
+        assert_eq!(next_pass(&cluster.state(), Runs::default()), Some(AT_ONCE));
+        assert_eq!(next_pass(&cluster.state(), passed(true)), Some(AT_ONCE));
     }
 
     #[test]

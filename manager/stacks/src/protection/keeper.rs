@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use skep_backend::duties::{AT_ONCE, Duty, Outcome, Runs};
-use skep_backend::namespace_objects::NamespaceObjects;
-use skep_backend::protection::PointWork;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_control::duties::{AT_ONCE, Duty, Outcome, Runs};
+use skep_control::protection::PointWork;
+use skep_core::namespace_objects::NamespaceObjects;
+use skep_core::view::View;
 use skep_io::thread::Workers;
 use skep_operations::Backend;
-use skep_proto::chain;
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::points::{Job, Points, Stage, Work};
 use skep_proto::model::{NodeId, Timestamp};
 use skep_proto::text::clip;
+use skep_proto::{ControlError, chain};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
@@ -67,11 +67,11 @@ impl Duty for Keeper {
     type Note = ();
     const NAME: &'static str = "recovery points";
 
-    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<PointJob> {
-        jobs(&**state)
+    fn jobs(&self, state: &Arc<View>) -> BTreeSet<PointJob> {
+        jobs(state)
     }
 
-    fn due_at(&self, state: &Arc<dyn ClusterState>, job: &PointJob, runs: Runs<()>) -> Option<Timestamp> {
+    fn due_at(&self, state: &Arc<View>, job: &PointJob, runs: Runs<()>) -> Option<Timestamp> {
         let at = match job {
             PointJob::Stored { .. } => AT_ONCE,
             PointJob::Schedule(stack) => match self.plan(state, stack) {
@@ -101,7 +101,7 @@ impl Duty for Keeper {
     }
 }
 
-pub(super) fn jobs(state: &dyn ClusterState) -> BTreeSet<PointJob> {
+pub(super) fn jobs(state: &View) -> BTreeSet<PointJob> {
     let mut jobs: BTreeSet<_> = schedule::stacks(state).into_iter().map(PointJob::Schedule).collect();
     for document in state.documents(&Kind::Points.prefix()) {
         // One that cannot be read is a finding.
@@ -140,7 +140,7 @@ impl Keeper {
         clear_scratch(folder).await;
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str) -> Result<Scheduled, StackError> {
+    fn plan(&self, state: &Arc<View>, stack: &str) -> Result<Scheduled, StackError> {
         let work = self.control.protect()?.points();
         schedule::plan(state, stack, self.objects.as_deref(), |history, protection| {
             work.turn(history, protection, state.now()).map_err(failed)
@@ -239,7 +239,7 @@ impl Run {
     }
 
     /// Until `find` has a result. The first state has all earlier writes.
-    pub async fn wait_for<T>(&self, find: impl Fn(&Arc<dyn ClusterState>) -> Option<T>) -> Result<T, StackError> {
+    pub async fn wait_for<T>(&self, find: impl Fn(&Arc<View>) -> Option<T>) -> Result<T, StackError> {
         let mut changes = self.control.follow().changes;
         let mut state = self.control.current_state().await?;
         loop {

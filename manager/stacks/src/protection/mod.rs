@@ -38,10 +38,11 @@ pub use self::keeper::Keeper;
 
 use std::sync::Arc;
 
-use skep_backend::exposure::{Exposure, data, is_namespace};
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_core::exposure::{Exposure, data, is_namespace};
+use skep_core::view::View;
 use skep_operations::documents;
+use skep_proto::ControlError;
 use skep_proto::labels::{BACKUP_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
 use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
@@ -73,11 +74,11 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
     let Some(stack) = stack else {
         return Ok(documents::change(control, ("", policy::DEFAULT), |_| Ok(policy.clone())).await.map(drop)?);
     };
-    if !is_stack_name(stack) || !(has_content(&*state, stack) || state.document(&Stack::path(stack)).is_some()) {
+    if !is_stack_name(stack) || !(has_content(&state, stack) || state.document(&Stack::path(stack)).is_some()) {
         return Err(no_stack(stack));
     }
-    let known = self::policy(&*state, Some(stack))?.unwrap_or_default();
-    let storage: Vec<_> = Exposure::of(&*state, stack).data.into_iter().map(|one| one.name).collect();
+    let known = self::policy(&state, Some(stack))?.unwrap_or_default();
+    let storage: Vec<_> = Exposure::of(&state, stack).data.into_iter().map(|one| one.name).collect();
     if let Some(name) = policy
         .exclude
         .difference(&known.exclude)
@@ -98,7 +99,7 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
 ///
 /// # Errors
 /// When the document cannot be read.
-pub fn policy(state: &dyn ClusterState, stack: Option<&str>) -> Result<Option<Policy>, StackError> {
+pub fn policy(state: &View, stack: Option<&str>) -> Result<Option<Policy>, StackError> {
     Ok(match stack {
         Some(stack) => state.stack(stack)?.protection,
         None => state.document(&Policy::default_path()).map(|stored| stored.read()).transpose()?,
@@ -107,7 +108,7 @@ pub fn policy(state: &dyn ClusterState, stack: Option<&str>) -> Result<Option<Po
 
 /// # Errors
 /// For a stack of which the cluster knows nothing.
-pub fn exposure(state: &dyn ClusterState, stack: &str) -> Result<Exposure, StackError> {
+pub fn exposure(state: &View, stack: &str) -> Result<Exposure, StackError> {
     let is_known = [Stack::path(stack), Points::path(stack)].iter().any(|path| state.document(path).is_some());
     if is_known || has_content(state, stack) { Ok(Exposure::of(state, stack)) } else { Err(no_stack(stack)) }
 }
@@ -119,7 +120,7 @@ pub fn exposure(state: &dyn ClusterState, stack: &str) -> Result<Exposure, Stack
 pub async fn list(control: &dyn ControlPlane, stack: &str, target: &str) -> Result<BackupList, StackError> {
     let state = control.current_state().await?;
     let work = control.protect()?.points();
-    let access = work.access(&target_of(&*state, stack, target)?, points::REPOSITORY)?;
+    let access = work.access(&target_of(&state, stack, target)?, points::REPOSITORY)?;
     let latest = state.points(stack)?.history.last.unwrap_or_default().id;
     Ok(access.list(work.repositories().list(&access, &latest).await.map_err(failed)?))
 }
@@ -133,7 +134,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
-    if matches!(work, Work::Backup { .. }) && !has_content(&*state, stack) {
+    if matches!(work, Work::Backup { .. }) && !has_content(&state, stack) {
         return Err(no_stack(stack));
     }
     if !matches!(work, Work::Restore(_)) && state.document(&skep_proto::model::backup::restored_path()).is_some() {
@@ -151,7 +152,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
         }
         Work::Backup { target, .. } | Work::Remove { target, .. } | Work::Restore(points::Restore { target, .. }) => {
             *target =
-                control.protect()?.points().access(&target_of(&*state, stack, target)?, points::REPOSITORY)?.target;
+                control.protect()?.points().access(&target_of(&state, stack, target)?, points::REPOSITORY)?.target;
         }
     }
     let begun = change(control, stack, |points| {
@@ -205,7 +206,7 @@ pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), Stack
 }
 
 /// What a plan says about the protection that the stack has afterwards.
-pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<String>, StackError> {
+pub(crate) fn note(wanted: &Wanted, state: &View) -> Result<Option<String>, StackError> {
     let name = &wanted.name;
     let before = state.stack(&wanted.name)?;
     let change = StackChange { storage: None, protection: wanted.directives.protection.clone() };
@@ -241,7 +242,7 @@ pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<S
 }
 
 /// What a plan says about a stack that a failed restore has left without services.
-pub(crate) fn failed_restore(stack: &str, state: &dyn ClusterState) -> Option<String> {
+pub(crate) fn failed_restore(stack: &str, state: &View) -> Option<String> {
     let job = state.points(stack).ok()?.job.filter(|job| matches!(job.work, Work::Restore(_)))?;
     let error = job.error.filter(|error| error != CANCELLED)?;
     services(state, stack).is_empty().then(|| {
@@ -254,7 +255,7 @@ pub(crate) fn failed_restore(stack: &str, state: &dyn ClusterState) -> Option<St
 /// A token of the stack must not end its protection, or have its backups expire. A repository may change what a file has
 /// set, but no command or default. The error names what is forbidden.
 pub(crate) fn check_limited(
-    state: &dyn ClusterState,
+    state: &View,
     stack: &str,
     change: &StackChange,
     is_repository: bool,
@@ -274,24 +275,24 @@ pub(crate) fn check_limited(
 }
 
 /// Whether the stack's policy is that of its `x-protect`, and no command has changed it since.
-pub(crate) fn is_set_by_file(state: &dyn ClusterState, stack: &str) -> bool {
+pub(crate) fn is_set_by_file(state: &View, stack: &str) -> bool {
     state.stack(stack).is_ok_and(|own| own.protection.is_some() && own.protection == own.protection_in_file)
 }
 
 /// Without those of `skep service run`.
-fn services(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
+fn services(state: &View, stack: &str) -> Vec<Arc<Service>> {
     let mut all = state.services();
     all.retain(|one| one.spec.annotations.is_of(stack) && !one.spec.annotations.labels.contains_key(RUN_OF_LABEL));
     all
 }
 
 /// Whether there is anything to back up.
-fn has_content(state: &dyn ClusterState, stack: &str) -> bool {
+fn has_content(state: &View, stack: &str) -> bool {
     is_namespace(state, stack) || !services(state, stack).is_empty()
 }
 
 /// Empty for the only one. A second target does not end the backups to the first.
-fn target_of(state: &dyn ClusterState, stack: &str, asked: &str) -> Result<String, StackError> {
+fn target_of(state: &View, stack: &str, asked: &str) -> Result<String, StackError> {
     let named = state.policy(stack)?.unwrap_or_default().protection().target;
     let exists = |used: &String| {
         state.cluster().is_some_and(|cluster| cluster.backup_targets.iter().any(|target| target.name == *used))

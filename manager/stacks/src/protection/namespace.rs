@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::ControlError;
-use skep_backend::namespace_objects::{NamespaceObjects, Review, SavedObjects};
-use skep_backend::ownership::PORTS;
-use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
+use skep_core::namespace_objects::{NamespaceObjects, Review, SavedObjects};
+use skep_core::ownership::PORTS;
+use skep_core::stacks::Step;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::WorkloadProblem;
@@ -31,7 +31,7 @@ const PLANNED: Duration = Duration::from_secs(60);
 const MAX_PROBLEMS: usize = 10;
 
 impl Run {
-    pub fn save_objects(&self, state: &Arc<dyn ClusterState>) -> Result<Option<SavedObjects>, StackError> {
+    pub fn save_objects(&self, state: &Arc<View>) -> Result<Option<SavedObjects>, StackError> {
         match &self.keeper.objects {
             Some(objects) => Ok(objects.save(state, &self.stack)?),
             None => Ok(None),
@@ -39,7 +39,7 @@ impl Run {
     }
 
     /// Refuses a restore after which the pods could not start. Returns notes.
-    pub fn check_objects(&self, state: &Arc<dyn ClusterState>, point: &Point) -> Result<Vec<String>, StackError> {
+    pub fn check_objects(&self, state: &Arc<View>, point: &Point) -> Result<Vec<String>, StackError> {
         let Some(saved) = &point.objects else { return Ok(Vec::new()) };
         self.objects()?.check(state, saved)?;
         let key = |port: &PortConfig| {
@@ -62,7 +62,7 @@ impl Run {
 
     /// Returns when their services are removed. Their tasks may still run.
     pub async fn stop_pods(&self) -> Result<(), StackError> {
-        let present = services(&*self.control.current_state().await?, &self.stack);
+        let present = services(&self.control.current_state().await?, &self.stack);
         let images = images_of(present.iter().map(|service| &service.spec).filter(|spec| spec.is_of_kubectl()));
         self.update(|points| {
             let first = || Interruption { is_stopped: true, images: images.clone() };

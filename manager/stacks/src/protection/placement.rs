@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::exposure::data::Copies;
-use skep_backend::state::{ClusterState, GroupFit, ServiceGroup};
+use skep_core::exposure::data::Copies;
+use skep_core::placement::groups::{GroupFit, ServiceGroup};
+use skep_core::view::View;
 use skep_proto::model::stack::storage::{ORDINAL, SLOT};
 use skep_proto::model::{NodeId, NodeState, ServiceMode, ServiceSpec};
 
@@ -12,7 +13,7 @@ use super::services;
 
 /// The id of a node for the record of each part. Data stays on its present node if that is up; otherwise the parts that
 /// shared a node share one again.
-pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Result<BTreeMap<String, String>, String> {
+pub fn choose(point: &Point, state: &View, node_is_off: bool) -> Result<BTreeMap<String, String>, String> {
     let stack = &point.wanted.name;
     let copies = Copies::of(state);
     // Where the point's specs have a folder counts only if the present ones do not have it.
@@ -65,7 +66,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
 }
 
 /// Refuses to stop a running service whose earlier spec no node would take, or not the one with its data.
-pub fn check(point: &Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) -> Result<(), String> {
+pub fn check(point: &Point, chosen: &BTreeMap<String, String>, state: &View) -> Result<(), String> {
     for (name, spec) in point.wanted.services.iter().chain(&point.pods) {
         let nodes: Vec<_> = point
             .parts
@@ -111,7 +112,7 @@ pub fn node_of(part: &Part, chosen: &BTreeMap<String, String>) -> Option<NodeId>
 }
 
 /// Replaces the nodes that the specs are tied to. A service that only read a path of nodes that are gone runs anywhere.
-pub fn adapt(point: &mut Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) {
+pub fn adapt(point: &mut Point, chosen: &BTreeMap<String, String>, state: &View) {
     let Point { wanted, parts, nodes: hostnames, .. } = point;
     let nodes = state.nodes();
     let successor = |old: &NodeId| {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_backend::apply::{Base64, FileContent};
-use skep_backend::namespace_objects::SavedObjects;
-use skep_backend::release::with_network_names;
-use skep_backend::state::ClusterState;
+use skep_core::apply::{Base64, FileContent};
+use skep_core::namespace_objects::SavedObjects;
+use skep_core::release::with_network_names;
+use skep_core::view::View;
 use skep_docker_json::as_json;
 use skep_docker_json::credentials::Credentials;
 use skep_proto::labels::FILE_LABEL;
@@ -81,11 +81,7 @@ pub struct Part {
 
 impl Point {
     /// Without parts, images and objects. `secret` returns one with its content.
-    pub fn of(
-        state: &dyn ClusterState,
-        stack: &str,
-        secret: impl Fn(&str) -> Option<SecretSpec>,
-    ) -> Result<Self, StackError> {
+    pub fn of(state: &View, stack: &str, secret: impl Fn(&str) -> Option<SecretSpec>) -> Result<Self, StackError> {
         let last = crate::revisions::history(state, stack)?.revisions.pop().unwrap_or_default();
         let mut wanted = Wanted { name: stack.to_owned(), ..last.wanted };
         let mut point = Self { format: FORMAT, revision: last.number, ..Self::default() };
@@ -131,7 +127,7 @@ impl Point {
             all.entry(network.spec.annotations.name.clone()).or_insert_with(|| network.spec.clone());
         }
         wanted.external_networks = point.external_networks.keys().cloned().collect();
-        point.completed = state.completed_one_offs(&wanted);
+        point.completed = skep_core::apply::one_offs::completed_of(&wanted, state);
         point.add_files(wanted, state, secret);
         point.stack = Stack { protection: state.policy(stack)?, ..state.stack(stack)? };
         point.followed = state
@@ -153,7 +149,7 @@ impl Point {
     }
 
     /// Names lose their versions, as in a file: the restore finds or creates the version with that content.
-    fn add_files(&mut self, wanted: Wanted, state: &dyn ClusterState, secret: impl Fn(&str) -> Option<SecretSpec>) {
+    fn add_files(&mut self, wanted: Wanted, state: &View, secret: impl Fn(&str) -> Option<SecretSpec>) {
         let configs = state.configs();
         let mut names = BTreeMap::new();
         let mut files = Vec::<FileWanted>::new();

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::RemoteError;
-use skep_backend::state::ClusterState;
+use skep_control::RemoteError;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
@@ -22,7 +22,7 @@ impl Run {
         let mut nodes = job.nodes.clone();
         if job.stage < Stage::Replacing {
             let snapshot = format!("preview-{:.12}", Digest::of(self.stack.as_bytes()).hex());
-            let Parts { parts, notes } = parts(&*self.control.current_state().await?, from, &self.stack, &snapshot)?;
+            let Parts { parts, notes } = parts(&self.control.current_state().await?, from, &self.stack, &snapshot)?;
             nodes = parts.iter().map(|(part, node)| (part.record.clone(), node.to_string())).collect();
             // An earlier leader may have begun.
             self.work()?.cancel_parts(&self.stack).await?;
@@ -80,7 +80,7 @@ struct Parts {
 }
 
 /// The volumes of `from` under the names that they have in the stack `to`, each with its node. Also returns notes.
-fn parts(state: &dyn ClusterState, from: &str, to: &str, snapshot: &str) -> Result<Parts, StackError> {
+fn parts(state: &View, from: &str, to: &str, snapshot: &str) -> Result<Parts, StackError> {
     let mut point = Point::of(state, from, |_| None)?;
     if point.wanted.services.is_empty() {
         return Err(failed(format!("{from} has no services")));

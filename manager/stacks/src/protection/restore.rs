@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::ControlError;
-use skep_backend::protection::PartRestore;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
+use skep_core::volumes::parts::PartRestore;
 use skep_operations::documents;
+use skep_proto::ControlError;
 use skep_proto::command_line::quote;
 use skep_proto::labels::BACKUP_TARGET_LABEL;
 use skep_proto::model::container::Driver;
@@ -38,20 +38,20 @@ impl Run {
         let state = self.control.current_state().await?;
         let is_whole = restore.paths.is_empty();
         if !is_whole {
-            select(&mut point, &restore.paths, &*state, &self.stack)?;
+            select(&mut point, &restore.paths, &state, &self.stack)?;
             point.set_objects(None);
         } else if point.wanted.name != self.stack {
             notes = copy::rename(&mut point, &self.stack).map_err(failed)?;
         }
         let job = if job.stage == Stage::Preparing {
-            decide(job, restore, &point, &*state).map_err(failed)?
+            decide(job, restore, &point, &state).map_err(failed)?
         } else {
             job.clone()
         };
         if is_whole {
             notes.extend(guards::keep(&mut point, &job.routes));
         }
-        placement::adapt(&mut point, &job.nodes, &*state);
+        placement::adapt(&mut point, &job.nodes, &state);
         for Part { name, .. } in point.parts.extract_if(.., |part| job.shared.contains(&part.record)) {
             notes.push(format!(
                 "{name} stays as it is, because a service outside the stack writes to it: --path restores it"
@@ -60,9 +60,9 @@ impl Run {
         if job.stage == Stage::Fetching {
             self.change_job(|stored| stored.clone_from(&job)).await?;
             if is_whole {
-                placement::check(&point, &job.nodes, &*state).map_err(failed)?;
+                placement::check(&point, &job.nodes, &state).map_err(failed)?;
                 notes.extend(self.check_objects(&state, &point)?);
-                notes.extend(self.create_externals(&point).await?.into_iter().chain(remarks(&point, &*state)));
+                notes.extend(self.create_externals(&point).await?.into_iter().chain(remarks(&point, &state)));
                 self.restore_images(&point, &restore.target).await?;
                 if !point.wanted.services.is_empty() {
                     self.check(point.request(&restore.point)).await?;
@@ -117,8 +117,8 @@ impl Run {
     async fn point_of(&self, snapshots: &Snapshots, name: &str) -> Result<Point, StackError> {
         let state = self.control.current_state().await?;
         let work = self.work()?;
-        let mut point = Point::of(&*state, &snapshots.stack, |name| work.secret(name))?;
-        backup::plan(&mut point, &*state, &Policy::default(), "");
+        let mut point = Point::of(&state, &snapshots.stack, |name| work.secret(name))?;
+        backup::plan(&mut point, &state, &Policy::default(), "");
         let others = point.parts.extract_if(.., |part| !snapshots.volumes.contains(&part.record));
         point.omitted.extend(others.map(|part| part.name));
         for part in &mut point.parts {
@@ -140,13 +140,13 @@ impl Run {
                 self.control.create_network(spec.clone()).await?;
             }
         }
-        let present = skep_backend::apply::files(&*state);
+        let present = skep_core::apply::files(&state);
         for (file, content) in point.wanted.files.iter().zip(&point.contents).filter(|(file, _)| !file.has_content) {
             let annotations = Annotations { name: file.name.clone(), labels: content.labels.clone() };
             let data = content.data.0.clone().into();
             let templating = content.template_driver.clone().map(|name| Driver { name, ..Driver::default() });
             match (present.iter().find(|one| one.kind == file.kind && one.annotations.name == file.name), file.kind) {
-                (Some(one), _) if one.has(content, &*state) => {}
+                (Some(one), _) if one.has(content, &state) => {}
                 (Some(_), kind) => notes.push(format!(
                     "the external {} {} has another content than in the backup, and keeps it",
                     kind.word(),
@@ -255,7 +255,7 @@ impl Run {
     /// Returns the records of all volumes. A lost node may have the only good copy by now, so it is waited for, until the
     /// user replaces the job.
     pub(super) async fn until_replaced(&self) -> Result<Vec<Arc<ClusterVolume>>, StackError> {
-        let busy = |state: &dyn ClusterState| {
+        let busy = |state: &View| {
             let recoveries = state.volumes().into_iter().filter_map(|record| record.recovery.clone());
             let own: Vec<_> = recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)).collect();
             let mut nodes = own.iter().filter_map(|recovery| state.node(recovery.to?));
@@ -264,8 +264,8 @@ impl Run {
         };
         loop {
             let known = self.control.current_state().await?.points(&self.stack)?.job.and_then(|job| job.lost_node);
-            let news = |state: &Arc<dyn ClusterState>| {
-                let (is_busy, lost) = busy(&**state);
+            let news = |state: &Arc<View>| {
+                let (is_busy, lost) = busy(state);
                 (!is_busy || lost != known).then(|| (is_busy, lost, state.volumes()))
             };
             let (is_busy, lost, records) = self.wait_for(news).await?;
@@ -349,11 +349,11 @@ impl Run {
 
     /// Returns when its services are written.
     async fn apply(&self, request: Request) -> Result<(), StackError> {
-        self.wait_for(|state| (!release::is_changing(&**state, &self.stack)).then_some(())).await?;
+        self.wait_for(|state| (!release::is_changing(state, &self.stack)).then_some(())).await?;
         let answer = self.stacks()?.apply_now(self.check(request).await?).await?;
         refuse(answer.refusals.into_iter())?;
         let Some(number) = answer.accepted.and_then(|accepted| accepted.apply) else { return Ok(()) };
-        let progress = release::progress(&*self.control.current_state().await?, &self.stack, Some(number));
+        let progress = release::progress(&self.control.current_state().await?, &self.stack, Some(number));
         match progress.filter(|progress| !progress.failures.is_empty()) {
             Some(progress) => Err(failed(progress.failures.join("; "))),
             None => Ok(()),
@@ -362,7 +362,7 @@ impl Run {
 }
 
 /// Adds to the job what depends on the present services, which the restore removes.
-fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState) -> Result<Job, String> {
+fn decide(job: &Job, restore: &Restore, point: &Point, state: &View) -> Result<Job, String> {
     let nodes = placement::choose(point, state, restore.node_is_off)?;
     let mut shared = BTreeSet::new();
     for part in &point.parts {
@@ -386,12 +386,7 @@ fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState)
 }
 
 /// Leaves only the parts with these names.
-fn select(
-    point: &mut Point,
-    paths: &BTreeSet<String>,
-    state: &dyn ClusterState,
-    stack: &str,
-) -> Result<(), StackError> {
+fn select(point: &mut Point, paths: &BTreeSet<String>, state: &View, stack: &str) -> Result<(), StackError> {
     if point.wanted.name != stack {
         return Err(failed("a copy of a stack always has all its storage, so single paths cannot be chosen"));
     }
@@ -419,7 +414,7 @@ fn select(
 }
 
 /// What the user has to do beside the restore.
-fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
+fn remarks(point: &Point, state: &View) -> Vec<String> {
     let stack = &point.wanted.name;
     let mut notes: Vec<_> = point.omitted.iter().map(|name| format!("{name} is not in the backup")).collect();
     let later = services(state, stack).into_iter().filter(|service| {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::namespace_objects::NamespaceObjects;
-use skep_backend::state::ClusterState;
+use skep_core::namespace_objects::NamespaceObjects;
+use skep_core::view::View;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupHistory, BackupTurn, restored_path};
 use skep_proto::model::document::Kind;
@@ -24,7 +24,7 @@ pub struct Scheduled {
 }
 
 /// The stacks and namespaces that have a schedule, or may get one.
-pub fn stacks(state: &dyn ClusterState) -> BTreeSet<String> {
+pub fn stacks(state: &View) -> BTreeSet<String> {
     let kinds: &[Kind] = if may_write(state) { &[Kind::Stack, Kind::Namespace, Kind::Points] } else { &[Kind::Points] };
     let documents = kinds.iter().flat_map(|kind| state.documents(&kind.prefix()));
     let mut stacks: BTreeSet<_> = documents.map(|document| document.namespace().to_owned()).collect();
@@ -37,7 +37,7 @@ pub fn stacks(state: &dyn ClusterState) -> BTreeSet<String> {
 /// In addition, a stack's first backup is due as soon as its schedule begins. A namespace that only the default covers
 /// waits for its time, because it may have just been created for a restore, which takes the latest backup.
 pub fn plan(
-    state: &Arc<dyn ClusterState>,
+    state: &Arc<View>,
     stack: &str,
     objects: Option<&dyn NamespaceObjects>,
     rule: impl Fn(&BackupHistory, &Protection) -> Result<BackupTurn, StackError>,
@@ -51,21 +51,21 @@ pub fn plan(
     let is_planned = || objects.is_none_or(|objects| objects.is_planned(state, stack));
     after.interruption.take_if(|interruption| !interruption.is_stopped && is_planned());
     // Data that a restore has only partly replaced is not worth a backup.
-    let may_save = || may_write(&**state) && !before.is_stopped() && has_content(&**state, stack);
+    let may_save = || may_write(state) && !before.is_stopped() && has_content(state, stack);
     let policy = state.policy(stack)?.filter(|policy| policy.is_on && may_save());
     let protection = policy.map(|policy| policy.protection()).unwrap_or_default();
     let turn = rule(&before.history, &protection)?;
     after.history.record(turn, now);
     let is_first = turn == BackupTurn::Begin && state.document(&Stack::path(stack)).is_some();
     if is_first || turn == BackupTurn::Due {
-        after.begin(Work::Backup { target: target_of(&**state, stack, "")?, is_scheduled: true });
+        after.begin(Work::Backup { target: target_of(state, stack, "")?, is_scheduled: true });
     }
     let next_at = if let BackupTurn::Wait(at) = turn { at } else { None };
     Ok(Scheduled { before, after, next_at })
 }
 
 /// A cluster that was restored from a backup writes to no target until an operator says so.
-fn may_write(state: &dyn ClusterState) -> bool {
+fn may_write(state: &View) -> bool {
     state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty())
         && state.document(&restored_path()).is_none()
 }
@@ -99,7 +99,7 @@ mod tests {
         let place = Place::Folder(NodeFolder { node: NodeId(1), hostname: "n1".into(), path: "/backups".into() });
         let target = BackupTarget { name: "far".into(), place, password: Default::default() };
         cluster.world.update_cluster(|own| own.backup_targets = vec![target]);
-        assert!(stacks(&*cluster.state()).contains(STACK));
+        assert!(stacks(&cluster.state()).contains(STACK));
         let mut points = planned(&cluster).after;
         assert!(matches!(points.running().unwrap().work, Work::Backup { is_scheduled: true, .. }));
         cluster.put(&Points::path(STACK), points.content());

@@ -24,7 +24,7 @@ configs: {conf: {content: one}}
 ";
 
 fn point(cluster: &Cluster) -> Point {
-    Point::decode(&Point::of(&*cluster.state(), "demo", |_| None).unwrap().encode()).unwrap()
+    Point::decode(&Point::of(&cluster.state(), "demo", |_| None).unwrap().encode()).unwrap()
 }
 
 fn policy(cluster: &Cluster) -> Option<(bool, u64)> {
@@ -84,7 +84,7 @@ fn a_guard_that_is_newer_than_the_point_stays_also_under_another_name() {
         cluster.apply(SHOP);
         let mut point = point(&cluster);
         cluster.apply(&SHOP.replace("port: 80}", "port: 80, allow: 192.0.2.0/24}").replace("  web:", service));
-        let present = super::guards::present(&point, &*cluster.state()).unwrap();
+        let present = super::guards::present(&point, &cluster.state()).unwrap();
         assert_eq!(super::guards::keep(&mut point, &present).len(), 1);
         assert_eq!(
             point.request("").wanted.services["demo_web"].annotations.labels["skep.route.allow"],
@@ -104,7 +104,7 @@ fn a_closed_path_returns_only_with_a_guard() {
             ClosedRoute { address: routes(&point).remove(0).into(), service: "demo_web".into(), stack: "demo".into() };
         cluster.put(&Kind::ClosedRoute.path("", "one"), closed.content());
         cluster.remove_services();
-        let present = super::guards::present(&point, &*cluster.state()).unwrap();
+        let present = super::guards::present(&point, &cluster.state()).unwrap();
         super::guards::keep(&mut point, &present);
         assert_eq!(routes(&point).len(), served);
     }
@@ -114,11 +114,11 @@ fn a_closed_path_returns_only_with_a_guard() {
 fn a_limited_client_can_turn_protection_on_but_not_change_it() {
     let mut cluster = Cluster::new();
     let change = StackChange { protection: Some(Policy::default()), storage: None };
-    assert_eq!(super::check_limited(&*cluster.state(), "demo", &change, false), Ok(()));
+    assert_eq!(super::check_limited(&cluster.state(), "demo", &change, false), Ok(()));
     cluster.apply(&format!("{SHOP}x-protect: true"));
     assert_eq!(
         [false, true]
-            .map(|is_repository| super::check_limited(&*cluster.state(), "demo", &change, is_repository).is_ok()),
+            .map(|is_repository| super::check_limited(&cluster.state(), "demo", &change, is_repository).is_ok()),
         [false, true]
     );
 }
@@ -131,9 +131,9 @@ fn a_plan_names_the_failed_restore_that_has_removed_the_services() {
     points.begin(Work::Restore(Restore::default()));
     points.job.as_mut().unwrap().error = Some("no space".into());
     cluster.put(&Points::path("demo"), points.content());
-    assert_eq!(super::failed_restore("demo", &*cluster.state()), None);
+    assert_eq!(super::failed_restore("demo", &cluster.state()), None);
     cluster.remove_services();
-    assert!(super::failed_restore("demo", &*cluster.state()).unwrap().contains("no space"));
+    assert!(super::failed_restore("demo", &cluster.state()).unwrap().contains("no space"));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_cancellation_replaces_the_run_of_a_job_and_its_end_removes_it() {
     let mut cluster = Cluster::new();
     let mut stored = |points: &Points| {
         cluster.put(&Points::path("demo"), points.content());
-        keeper::jobs(&*cluster.state()).into_iter().find(|job| matches!(job, PointJob::Stored { .. }))
+        keeper::jobs(&cluster.state()).into_iter().find(|job| matches!(job, PointJob::Stored { .. }))
     };
     let job = |is_cancelled| Some(PointJob::Stored { stack: "demo".into(), number: 1, is_cancelled });
     let mut points = Points::default();

@@ -13,12 +13,12 @@ pub mod replaced;
 mod tests;
 pub(crate) mod upkeep;
 
-pub(crate) use skep_backend::release::{Beginnings, StoredRelease, beginnings};
-pub use skep_backend::release::{ReleaseStatus, ServiceStatus};
-use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
 use skep_proto::model::stack::release::{Cause, Release};
 
+pub(crate) use skep_core::release::{Beginnings, StoredRelease, beginnings};
+pub use skep_core::release::{ReleaseStatus, ServiceStatus};
+use skep_core::stacks::Step;
+use skep_core::view::View;
 use skep_proto::text::clip;
 
 use crate::{Answer, CANCELLED, Progress};
@@ -36,12 +36,12 @@ pub(crate) fn describe(release: &mut Release, answer: &Answer, later_warnings: &
 }
 
 /// Whether an apply or an undo has written only a part of the stack so far. No other apply begins then.
-pub(crate) fn is_changing(state: &dyn ClusterState, stack: &str) -> bool {
+pub(crate) fn is_changing(state: &View, stack: &str) -> bool {
     StoredRelease::all(state, stack).iter().any(StoredRelease::is_changing)
 }
 
 /// How far the writes of a release are. Without a number it is the one that changes the stack, or else the last one.
-pub(crate) fn progress(state: &dyn ClusterState, stack: &str, number: Option<u64>) -> Option<Progress> {
+pub(crate) fn progress(state: &View, stack: &str, number: Option<u64>) -> Option<Progress> {
     let all = StoredRelease::all(state, stack).into_iter();
     let one = all.filter(|one| number.is_none_or(|number| one.release.number == number));
     let one = one.max_by_key(StoredRelease::is_changing)?;
@@ -57,7 +57,7 @@ pub(crate) fn progress(state: &dyn ClusterState, stack: &str, number: Option<u64
 }
 
 /// The steps that stop whatever is changing the stack.
-pub(crate) fn cancel(state: &dyn ClusterState, stack: &str) -> Vec<Step> {
+pub(crate) fn cancel(state: &View, stack: &str) -> Vec<Step> {
     let changing = StoredRelease::all(state, stack).into_iter().filter(StoredRelease::is_changing);
     let stop =
         |one: StoredRelease| one.abort(state, CANCELLED).unwrap_or_else(|| one.incomplete(CANCELLED, state.now()));

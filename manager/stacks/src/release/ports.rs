@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::apply::{Change, Object, Takeover};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{ApplyChange, Object, Takeover};
+use skep_core::view::View;
 use skep_operations::Surveys;
 use skep_operations::listeners::{answered, dead_routes, listening};
 use skep_proto::model::awaited_ports::{AwaitedPorts, Page};
@@ -29,7 +29,7 @@ struct MovedPort {
 
 /// Adds the awaited ports to the specs of `changes`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
-pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, changes: &mut [Change]) {
+pub async fn record(surveys: &dyn Surveys, state: &View, takeover: &Takeover, changes: &mut [ApplyChange]) {
     let published: Vec<_> =
         state.services().into_iter().filter(|service| service.spec.ports().next().is_some()).collect();
     let mut updates = Vec::new();
@@ -78,7 +78,7 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
 }
 
 /// Adds to the specs of `changes` the pages that their services answer now.
-pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, changes: &mut [Change]) {
+pub async fn record_pages(surveys: &dyn Surveys, state: &View, changes: &mut [ApplyChange]) {
     let judged = changes.iter().filter(|change| change.service().is_some_and(ServiceSpec::is_judged_by_answers));
     let before: Vec<_> = judged.filter_map(|change| state.service_named(&change.name)).collect();
     if before.is_empty() {
@@ -97,7 +97,7 @@ pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, chang
 
 /// The routes and published ports that work, and would lead to a port on which the present tasks do not listen. Each is a
 /// refusal if the plan keeps those tasks.
-pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
+pub async fn misdirected(surveys: &dyn Surveys, state: &View, wanted: &Wanted) -> Vec<Refusal> {
     let all = wanted.services.iter().filter_map(|(name, spec)| Some((state.service_named(name)?, spec)));
     let moved: Vec<_> = all
         .filter(|(old, new)| {
@@ -128,7 +128,7 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted
 }
 
 /// Notes the routes that lead to a closed port. A release succeeds with one if it keeps the tasks, or they are healthy.
-pub async fn note_dead_routes(surveys: &dyn Surveys, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
+pub async fn note_dead_routes(surveys: &dyn Surveys, state: &View, services: &mut [ServiceStatus]) {
     let ready = services.iter().filter(|status| status.is_ready());
     let ready: Vec<_> = ready.filter_map(|status| state.service_named(&status.name)).collect();
     let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(surveys, state, ready)).await.unwrap_or_default();
@@ -140,7 +140,7 @@ pub async fn note_dead_routes(surveys: &dyn Surveys, state: &dyn ClusterState, s
 }
 
 /// Names the port that a new task listens on, while its route leads to another.
-pub async fn note_other_ports(surveys: &dyn Surveys, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
+pub async fn note_other_ports(surveys: &dyn Surveys, state: &View, services: &mut [ServiceStatus]) {
     let is_late = |service: &Arc<Service>| {
         let mut tasks = state.tasks_of(service.id).into_iter().filter(|task| task.spec_version == service.spec_version);
         let is_alive = |task: &skep_proto::model::Task| task.in_place().is_none_or(|own| own.last_crash().is_none());

@@ -1,8 +1,8 @@
 //! The stored form of what an undo puts back.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use skep_backend::apply::Base64;
-use skep_backend::release::{Earlier, Field, Replaced, StoredRelease};
+use skep_core::apply::Base64;
+use skep_core::release::{Earlier, Field, Replaced, StoredRelease};
 use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 use skep_wire::convert::{decode, encode};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use skep_backend::duties::{Outcome, Runs};
-use skep_backend::release::as_configs::ShownConfig;
+use skep_control::duties::{Outcome, Runs};
+use skep_core::release::as_configs::ShownConfig;
 use skep_operations::listeners::DeadRoute;
 use skep_proto::model::document::Kind;
 use skep_proto::model::secret::SecretData;
@@ -29,7 +29,7 @@ fn states(cluster: &Cluster) -> Vec<&'static str> {
 }
 
 fn failure(cluster: &Cluster) -> Failure {
-    StoredRelease::all(&*cluster.state(), STACK).pop().unwrap().release.state.failure().unwrap().clone()
+    StoredRelease::all(&cluster.state(), STACK).pop().unwrap().release.state.failure().unwrap().clone()
 }
 
 #[test]
@@ -42,8 +42,8 @@ fn failures_displace_neither_the_last_good_revision_nor_its_verdict() {
     cluster.pass(4000);
     let states = states(&cluster);
     let state = cluster.state();
-    assert_eq!((states[0], states.len(), StoredRelease::all(&*state, STACK).len()), ("applied", 10, 10));
-    assert!(StoredRelease::all(&*state, STACK).iter().all(|one| one.release.replaced.is_none()));
+    assert_eq!((states[0], states.len(), StoredRelease::all(&state, STACK).len()), ("applied", 10, 10));
+    assert!(StoredRelease::all(&state, STACK).iter().all(|one| one.release.replaced.is_none()));
 }
 
 #[test]
@@ -86,12 +86,12 @@ fn failed_takeover(database: &str) -> Cluster {
     cluster.world.settle();
     let state = cluster.state();
     let now = cluster.world.now;
-    let stops = |seconds| crate::takeover::due(&*state, STACK, now.after(Duration::from_secs(seconds))).len();
+    let stops = |seconds| crate::takeover::due(&state, STACK, now.after(Duration::from_secs(seconds))).len();
     assert_eq!([0, 20].map(stops), [0, 1], "the leader repeats the stop");
-    let first = crate::takeover::next_round(&*state, STACK, now, Runs::default()).unwrap();
+    let first = crate::takeover::next_round(&state, STACK, now, Runs::default()).unwrap();
     assert!(first > now && first <= now.after(Duration::from_secs(15)));
     let sent = Runs::default().with(Outcome::Done(()), first);
-    assert_eq!(crate::takeover::next_round(&*state, STACK, first, sent), Some(first.after(Duration::from_secs(2))));
+    assert_eq!(crate::takeover::next_round(&state, STACK, first, sent), Some(first.after(Duration::from_secs(2))));
     cluster.settle();
     cluster
 }
@@ -103,12 +103,12 @@ fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
     let mut silent = cluster.under_new_leader();
     silent.pass(200);
     assert_eq!(failure(&silent).undo.error.unwrap(), "demo-db-1 did not start: run `docker compose up`");
-    assert!(crate::takeover::due(&*silent.state(), STACK, silent.world.now).is_empty());
+    assert!(crate::takeover::due(&silent.state(), STACK, silent.world.now).is_empty());
 
     let crate::takeover::AwaitedStart { stack, key } =
-        crate::takeover::due(&*cluster.state(), STACK, cluster.world.now).remove(0).starts.unwrap();
-    cluster.execute(crate::takeover::started(&*cluster.state(), &stack, key).unwrap().into()).unwrap();
-    assert!(crate::takeover::due(&*cluster.state(), STACK, cluster.world.now).is_empty());
+        crate::takeover::due(&cluster.state(), STACK, cluster.world.now).remove(0).starts.unwrap();
+    cluster.execute(crate::takeover::started(&cluster.state(), &stack, key).unwrap().into()).unwrap();
+    assert!(crate::takeover::due(&cluster.state(), STACK, cluster.world.now).is_empty());
     cluster.pass(1);
     assert_eq!(states(&cluster), ["failed, undone"]);
 }
@@ -143,7 +143,7 @@ fn a_release_is_one_document_that_no_api_returns_whole() {
     cluster.store(&cluster.request("services: {web: {image: 'x:2'}}"));
     let state = cluster.state();
     assert_eq!((state.configs(), state.documents(&Kind::ReleasePart.prefix())), (vec![], vec![]));
-    let release = StoredRelease::all(&*state, STACK).pop().unwrap().release;
+    let release = StoredRelease::all(&state, STACK).pop().unwrap().release;
     assert!(release.specs.is_some() && release.replaced.is_some());
     let shown = serde_json::json!(release);
     assert_eq!((shown.get("specs"), shown.get("replaced")), (None, None));
@@ -161,11 +161,11 @@ fn a_large_release_continues_in_parts_that_end_with_their_use() {
 
     // As `docker stack rm` does, with the names that it has listed.
     let name = |one: &ShownConfig| one.config.spec.annotations.name.clone();
-    let names: Vec<_> = ShownConfig::all(&*cluster.state(), None).iter().map(name).collect();
+    let names: Vec<_> = ShownConfig::all(&cluster.state(), None).iter().map(name).collect();
     assert_eq!(names, ["demo.revision.1.1", "demo.revision.2.1", "demo.revision.2.2"]);
     for (listed, left) in names.iter().rev().zip([(1, 3), (1, 2), (0, 1)]) {
-        let found = ShownConfig::find(&*cluster.state(), listed).remove(0);
-        assert_eq!(ShownConfig::find(&*cluster.state(), &found.config.id.to_string())[0].config, found.config);
+        let found = ShownConfig::find(&cluster.state(), listed).remove(0);
+        assert_eq!(ShownConfig::find(&cluster.state(), &found.config.id.to_string())[0].config, found.config);
         cluster.execute(found.removal().into()).unwrap();
         assert_eq!((cluster.history().revisions.len(), cluster.history().next_number()), left, "{listed}");
     }
@@ -179,7 +179,7 @@ fn a_damaged_release_refuses_applies_until_it_is_removed() {
     let mut cluster = Cluster::new();
     cluster.apply(&large(1, 2000, ""));
     cluster.put(&Release::path(STACK, 1), SecretData("{".into()));
-    let error = crate::revisions::history(&*cluster.state(), STACK).unwrap_err().to_string();
+    let error = crate::revisions::history(&cluster.state(), STACK).unwrap_err().to_string();
     assert!(error.contains("releases.skep/demo/000000000001 is damaged"), "{error}");
     cluster.execute(Step::remove(&cluster.state().document(&Release::path(STACK, 1)).unwrap()).into()).unwrap();
     cluster.pass(1);

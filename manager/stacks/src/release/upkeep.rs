@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
+use skep_core::stacks::Step;
+use skep_core::view::View;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
 
@@ -15,7 +15,7 @@ const KEPT_FOR: Duration = Duration::from_secs(3600);
 const KEPT: usize = 20;
 
 /// Returns the steps for a stack without an open release, and when to look again.
-pub fn plan(state: &dyn ClusterState, stack: &str, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
+pub fn plan(state: &View, stack: &str, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
     let all: Vec<StoredRelease> = StoredRelease::each(state, stack).flatten().collect();
     let with_specs = all.iter().filter(|one| one.release.specs.is_some());
     let mut without_verdict: BTreeSet<u64> = with_specs.map(|one| one.release.number).collect();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_backend::release::StoredRelease;
-use skep_backend::state::ClusterState;
+use skep_core::release::StoredRelease;
+use skep_core::view::View;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::LocalNetwork;
@@ -53,7 +53,7 @@ pub(crate) struct StorageDecision {
 }
 
 /// `local` are the networks of this node.
-pub(crate) fn objects(state: &dyn ClusterState, local: &[LocalNetwork], stack: &str) -> StackObjects {
+pub(crate) fn objects(state: &View, local: &[LocalNetwork], stack: &str) -> StackObjects {
     let mut objects = StackObjects::default();
     for service in state.services().iter().filter(|one| one.spec.annotations.is_of(stack)) {
         objects.services.push(StackObject::new(ObjectId::Service(service.id), &service.spec.annotations.name));
@@ -85,7 +85,7 @@ pub(crate) fn objects(state: &dyn ClusterState, local: &[LocalNetwork], stack: &
 
 /// # Errors
 /// When the stack's document cannot be read.
-pub(crate) fn storage(state: &dyn ClusterState, stack: &str) -> Result<StorageDecision, StackError> {
+pub(crate) fn storage(state: &View, stack: &str) -> Result<StorageDecision, StackError> {
     Ok(StorageDecision::of(inventory::list(state, stack)?))
 }
 
@@ -225,7 +225,7 @@ mod tests {
         cluster.apply(&file);
         cluster.stack = "demo-2";
         cluster.apply(&file);
-        let found = objects(&*cluster.state(), &[], STACK);
+        let found = objects(&cluster.state(), &[], STACK);
         let kinds: Vec<_> = found.services.iter().chain(&found.others).map(|object| object.id.kind()).collect();
         assert_eq!(kinds, ["service", "secret", "config", "revision", "network"]);
         let shown = plan(&found, &StorageDecision::default()).objects;

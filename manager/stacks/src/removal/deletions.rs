@@ -1,8 +1,10 @@
 //! What a removal needs beside the transactions of the store.
 
 use async_trait::async_trait;
-use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_backend::EngineError;
+use skep_control::RemoteError;
 use skep_operations::Backend;
+use skep_proto::ControlError;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::survey::StorageOrder;
 use skep_proto::model::{NodeId, ServiceId};

@@ -18,9 +18,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::Step;
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::Step;
+use skep_proto::ControlError;
 use skep_proto::model::Version;
 use skep_proto::model::document::Kind;
 use skep_proto::model::engine::LocalNetwork;
@@ -66,8 +67,8 @@ impl<'a> StackRemoval<'a> {
     pub async fn plan(&self, lists_storage: bool) -> Result<RemovalPlan, StackError> {
         let local = self.deletions.local_networks().await?;
         let state = self.documents().current_state().await?;
-        let objects = decide::objects(&*state, &local, self.stack);
-        let storage = if lists_storage { decide::storage(&*state, self.stack)? } else { StorageDecision::default() };
+        let objects = decide::objects(&state, &local, self.stack);
+        let storage = if lists_storage { decide::storage(&state, self.stack)? } else { StorageDecision::default() };
         Ok(decide::plan(&objects, &storage))
     }
 
@@ -102,7 +103,7 @@ impl<'a> StackRemoval<'a> {
     pub(crate) async fn remove_services(&self, local: &[LocalNetwork]) -> Result<StackObjects, StackError> {
         self.stacks.cancel(self.stack).await?;
         let state = self.documents().current_state().await?;
-        let objects = decide::objects(&*state, local, self.stack);
+        let objects = decide::objects(&state, local, self.stack);
         let removals: Vec<_> = objects.services.iter().map(|service| self.remove_object(service)).collect();
         stream::iter(removals).buffer_unordered(PARALLEL).try_collect::<()>().await?;
         Ok(objects)
@@ -118,7 +119,7 @@ impl<'a> StackRemoval<'a> {
 
     pub(crate) async fn storage(&self) -> Result<StorageDecision, StackError> {
         let state = self.documents().current_state().await?;
-        decide::storage(&*state, self.stack)
+        decide::storage(&state, self.stack)
     }
 
     /// Deletes the volumes of these entries on all nodes, and the entries.
@@ -167,7 +168,7 @@ impl<'a> StackRemoval<'a> {
             ObjectId::LocalNetwork(id) => return self.deletions.remove_local_network(id).await,
             ObjectId::Revision(number) => {
                 let state = self.documents().current_state().await?;
-                let Some(release) = StoredRelease::numbered(&*state, self.stack, *number) else { return Ok(()) };
+                let Some(release) = StoredRelease::numbered(&state, self.stack, *number) else { return Ok(()) };
                 release.without_specs()
             }
         };

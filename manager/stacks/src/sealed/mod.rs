@@ -8,8 +8,6 @@ mod variables;
 
 use age::{AgeError, Encrypted};
 use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, Documents};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents::change;
 use skep_proto::model::FileKind;
@@ -20,6 +18,9 @@ use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::previews;
 
 use crate::{Request, StackError};
+use skep_control::Documents;
+use skep_core::view::View;
+use skep_proto::ControlError;
 pub use variables::Vault;
 
 /// The name of the cluster's key.
@@ -63,12 +64,12 @@ pub async fn recipient(control: &dyn Documents, stack: &str) -> Result<Recipient
     }
     let new = || SealingKey { key: Confidential(hex::encode(rand::random::<[u8; 32]>())) };
     let key = change(control, ("", KEY), |stored| Ok::<_, ControlError>(stored.unwrap_or_else(new))).await?;
-    let owner = key_owner(&*control.state(), stack);
+    let owner = key_owner(&control.state(), stack);
     Ok(Recipient::new(&owner, &identity(&key, &owner)))
 }
 
 /// The stack whose key opens the files. All previews of a project have the same files, and so share a key.
-fn key_owner(state: &dyn ClusterState, stack: &str) -> String {
+fn key_owner(state: &View, stack: &str) -> String {
     match (previews::project_of(stack), state.preview(stack)) {
         (Some(project), Ok(Some(_))) => format!("{project}-{}", previews::FILES),
         _ => stack.to_owned(),
@@ -86,7 +87,7 @@ pub(crate) struct Opened {
 }
 
 /// Replaces the encrypted secrets of a request by their content.
-pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
+pub(crate) fn open(request: &mut Request, state: &View) -> Opened {
     let stack = &key_owner(state, &request.wanted.name);
     let key = state.document(&Kind::SealingKey.path("", KEY)).map(|stored| stored.read::<SealingKey>());
     let mut opened = Opened::default();

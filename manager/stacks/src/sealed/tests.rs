@@ -2,8 +2,8 @@ use std::io;
 use std::path::Path;
 
 use proptest::prelude::*;
-use skep_backend::apply::{Base64, FileContent};
-use skep_backend::stacks::Draft;
+use skep_core::apply::{Base64, FileContent};
+use skep_core::stacks::Draft;
 use skep_manifest::reader::VariableFile;
 use skep_manifest::{Disk, Input, Options};
 use skep_proto::model::stack::wanted::{FileWanted, Wanted};
@@ -71,12 +71,12 @@ impl Disk for Commit {
 #[test]
 fn variables_come_from_encrypted_files_and_from_the_stack_and_no_error_quotes_them() {
     let mut cluster = crate::testing::Cluster::new();
-    cluster.execute(skep_backend::stacks::Step::Put(Draft::create("", KEY, &key("this"))).into()).unwrap();
+    cluster.execute(skep_core::stacks::Step::Put(Draft::create("", KEY, &key("this"))).into()).unwrap();
     let state = cluster.state();
     let sealed =
         |stack, text: &str| Recipient::new(stack, &identity(&key("this"), stack)).encrypt(text.as_bytes()).unwrap();
     let read = |keys: &str, (name, content), stored: Option<&str>| {
-        let mut vault = Vault::of(&*state, "shop").unwrap();
+        let mut vault = Vault::of(&state, "shop").unwrap();
         vault.variables.extend(stored.map(|value| ("A".to_owned(), value.to_owned())));
         let text = format!("services: {{web: {{image: x, {keys}}}}}");
         let options = Options { directory: "/shop".into(), stored: vault.variables.clone(), ..Options::default() };
@@ -114,13 +114,13 @@ fn content_of_any_length_survives() {
 /// The content after an apply of `stack`, or the first message.
 fn opened(stack: &str, kind: FileKind, content: &str) -> String {
     let mut cluster = crate::testing::Cluster::new();
-    cluster.execute(skep_backend::stacks::Step::Put(Draft::create("", KEY, &key("this"))).into()).unwrap();
+    cluster.execute(skep_core::stacks::Step::Put(Draft::create("", KEY, &key("this"))).into()).unwrap();
     let state = cluster.state();
     let file = FileWanted { kind, key: "db".into(), name: format!("{stack}_db"), is_named: false, has_content: true };
     let content = FileContent { labels: [].into(), template_driver: None, data: Base64(content.into()) };
     let wanted = Wanted { name: stack.into(), files: vec![file], ..Wanted::default() };
     let mut request = Request { wanted, contents: vec![Some(content)], ..Request::default() };
-    let Opened { refusals, omissions } = open(&mut request, &*state);
+    let Opened { refusals, omissions } = open(&mut request, &state);
     let mut messages = refusals.into_iter().map(|refusal| refusal.message).chain(omissions);
     messages.next().unwrap_or_else(|| String::from_utf8(request.contents.remove(0).unwrap().data.0).unwrap())
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_manifest::Disk;
 use skep_manifest::compose::dotenv::MAX_BYTES;
 use skep_manifest::reader::VariableFile;
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Vault {
 impl Vault {
     /// # Errors
     /// When the stack's document cannot be read. Without the cluster's key only encrypted files fail.
-    pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, Unreadable> {
+    pub fn of(state: &View, stack: &str) -> Result<Self, Unreadable> {
         let key = state.document(&Kind::SealingKey.path("", super::KEY)).and_then(|key| key.read::<SealingKey>().ok());
         Ok(Self {
             variables: state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)).collect(),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::ControlPlane;
-use skep_backend::apply::{Beside, EmptyStart};
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::apply::{Beside, EmptyStart};
+use skep_core::view::View;
 use skep_proto::command_line::quote;
 use skep_proto::labels::RESTORE_FROM_LABEL;
 use skep_proto::model::ServiceSpec;
@@ -34,7 +34,7 @@ pub struct NewVolume {
 }
 
 /// The named volumes that the files add and no node has; none in a cluster without targets.
-pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> NewVolumes {
+pub fn new_volumes(wanted: &Wanted, state: &View) -> NewVolumes {
     let mut names = NewVolumes::new();
     if state.cluster().is_none_or(|cluster| cluster.backup_targets.is_empty()) {
         return names;
@@ -100,7 +100,7 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
 /// The warnings for the volumes that a client adds to one service.
 pub async fn empty_starts(spec: &ServiceSpec, before: Option<&ServiceSpec>, control: &dyn ControlPlane) -> Vec<String> {
     let services = [(spec.annotations.name.clone(), spec.clone())].into();
-    let mut added = new_volumes(&Wanted { services, ..Wanted::default() }, &*control.state());
+    let mut added = new_volumes(&Wanted { services, ..Wanted::default() }, &control.state());
     added.retain(|name, _| !before.is_some_and(|before| before.mounts().any(|mount| mount.source == *name)));
     find(added, control).await.iter().map(EmptyStart::text).collect()
 }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::ControlPlane;
-use skep_backend::apply::{Facts, History, Remarks, Resolved};
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::apply::{Facts, History, Remarks, Resolved};
+use skep_core::view::View;
 use skep_io::thread::Workers;
 use skep_operations::Surveys;
 use skep_proto::model::stack::plan::{Loss, Prune};
@@ -30,7 +30,7 @@ const PARALLEL: usize = 8;
 
 /// Resolves the storage of requests on one version of the state.
 pub struct Resolver<'a> {
-    pub state: Arc<dyn ClusterState>,
+    pub state: Arc<View>,
     /// `None` where there is no engine.
     pub surveys: Option<&'a dyn Surveys>,
     /// The node that has received the request.
@@ -64,8 +64,11 @@ impl Resolver<'_> {
             let state = Arc::clone(&self.state);
             let planned = with_specs(&request, &result);
             let past = Arc::clone(&history);
-            let images =
-                self.workers.run(move || state.new_images(&planned.proposal(), &past)).await.map_err(internal)?;
+            let images = self
+                .workers
+                .run(move || skep_core::apply::new_images(&planned.proposal(), &past, &state))
+                .await
+                .map_err(internal)?;
             facts.replaced = self.image_volumes(&request, images).await;
             if !facts.replaced.is_empty() {
                 result = self.resolve(&request, &history, &facts).await?;
@@ -80,8 +83,7 @@ impl Resolver<'_> {
         let Resolved { notes, refusals, warnings, takeover, empty_starts, second_writers, node_paths, .. } = result;
         let mut remarks = Remarks { notes, refusals, warnings, takeover, ..Remarks::default() };
         if let Some(surveys) = self.surveys {
-            remarks.losses =
-                node_paths::compare(node_paths, &mut request.wanted, &history, surveys, &*self.state).await;
+            remarks.losses = node_paths::compare(node_paths, &mut request.wanted, &history, surveys, &self.state).await;
         }
         for start in empty_starts {
             start.add_to(&mut remarks);
@@ -117,7 +119,7 @@ impl Resolver<'_> {
     /// Checks the limit of a token. It learns nothing about paths that it may not mount, or about others' containers.
     fn restrict(&self, request: &Request, result: &mut Resolved) -> Result<(), StackError> {
         let Some(limit) = self.limit else { return Ok(()) };
-        limit.check_request(&with_specs(request, result), &*self.state)?;
+        limit.check_request(&with_specs(request, result), &self.state)?;
         let mounts = result.services.values().flat_map(|spec| spec.mounts());
         let allowed: Vec<_> =
             mounts.filter_map(|mount| mount.host_path()).map(skep_proto::path::clean_absolute).collect();
@@ -128,7 +130,7 @@ impl Resolver<'_> {
 
     /// Apart from [`Self::run`], which is repeated while files are sent: targets may be slow.
     pub async fn find_backups(&self, request: &Request, remarks: &mut Remarks, control: &dyn ControlPlane) {
-        let mut new = backups::new_volumes(&request.wanted, &*self.state);
+        let mut new = backups::new_volumes(&request.wanted, &self.state);
         new.retain(|name, _| self.limit.is_none() || name.starts_with(&format!("{}_", request.wanted.name)));
         for start in backups::find(new, control).await {
             // `stack deploy` has Docker's flags, and so none with which to consent.
@@ -148,7 +150,7 @@ impl Resolver<'_> {
         let state = Arc::clone(&self.state);
         let stack = request.wanted.name.clone();
         let revisions = Arc::clone(revisions);
-        Ok(Arc::new(self.workers.run(move || revisions.history(&*state, &stack)).await.map_err(internal)??))
+        Ok(Arc::new(self.workers.run(move || revisions.history(&state, &stack)).await.map_err(internal)??))
     }
 
     async fn resolve(
@@ -161,7 +163,7 @@ impl Resolver<'_> {
         let state = Arc::clone(&self.state);
         let facts = facts.clone();
         let history = Arc::clone(history);
-        let work = move || state.resolve_storage(&request.proposal(), &history, &facts);
+        let work = move || skep_core::apply::resolve_storage(&request.proposal(), &history, &facts, &state);
         Ok(self.workers.run(work).await.map_err(internal)?)
     }
 
@@ -187,7 +189,7 @@ impl Resolver<'_> {
         let mut found = BTreeMap::new();
         if let Some(nodes) = self.surveys {
             let search = |(image, service): (String, String)| {
-                let auth = crate::credentials::for_image(request, &service, &image, &*self.state);
+                let auth = crate::credentials::for_image(request, &service, &image, &self.state);
                 async move { nodes.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
             };
             let mut distinct: BTreeMap<_, _> =

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_backend::apply::{History, NodePath};
-use skep_backend::state::ClusterState;
+use skep_core::apply::{History, NodePath};
+use skep_core::view::View;
 use skep_operations::Surveys;
 use skep_proto::command_line::quote;
 use skep_proto::digest::Digest;
@@ -23,7 +23,7 @@ pub async fn compare(
     wanted: &mut Wanted,
     history: &History,
     surveys: &dyn Surveys,
-    state: &dyn ClusterState,
+    state: &View,
 ) -> Vec<Loss> {
     if paths.is_empty() {
         return Vec::new();

@@ -3,7 +3,7 @@ mod moving_in;
 
 use std::collections::BTreeMap;
 
-use skep_backend::apply::Facts;
+use skep_core::apply::Facts;
 use skep_core::store::{Change, Group, Reference};
 use skep_core::world::World;
 use skep_manifest::reader::Isolated;
@@ -107,10 +107,11 @@ impl Site {
         for name in request.wanted.services.keys().filter(|name| self.cluster.state().service_named(name).is_none()) {
             facts.replaced.entry(name.clone()).or_default();
         }
-        let resolved = self.cluster.state().resolve_storage(
-            &skep_backend::apply::Proposal { how: self.how, ..request.proposal() },
+        let resolved = skep_core::apply::resolve_storage(
+            &skep_core::apply::Proposal { how: self.how, ..request.proposal() },
             &self.cluster.history(),
             &facts,
+            &self.cluster.state(),
         );
         if let Some(start) = resolved.empty_starts.first() {
             return Err(start.text());
@@ -289,7 +290,12 @@ fn a_rollback_that_drops_the_only_path_unties_the_service() {
     site.apply(&["db: volumes: ['v:/v', './c:/c']"], "v: ").unwrap();
     assert_eq!(site.nodes("db"), [id("m1")]);
     let request = Request { wanted: first, ..Request::default() };
-    let resolved = site.cluster.state().resolve_storage(&request.proposal(), &site.cluster.history(), &site.facts);
+    let resolved = skep_core::apply::resolve_storage(
+        &request.proposal(),
+        &site.cluster.history(),
+        &site.facts,
+        &site.cluster.state(),
+    );
     assert_eq!(resolved.services["demo_db"].storage.as_ref().unwrap().nodes, []);
 }
 
@@ -506,7 +512,7 @@ fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_ser
     let services = ["db: volumes: ['v:/v', 'old:/o', './data:/d', './conf:/c:ro', '/usr/src/shop:/s', /cache]"];
     site.apply(&services, "v: , old: {external: true}").unwrap();
     let list = |site: &Site| {
-        let all = crate::inventory::list(&*site.cluster.state(), STACK).unwrap().into_iter();
+        let all = crate::inventory::list(&site.cluster.state(), STACK).unwrap().into_iter();
         all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())).collect::<Vec<_>>()
     };
     let expected = [

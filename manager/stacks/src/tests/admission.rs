@@ -48,12 +48,12 @@ impl Store {
         let read =
             skep_manifest::read(&[input], &options, &Isolated).inspect_err(|problems| println!("{problems}")).ok()?;
         let request =
-            Request::of(&read, "test".into(), crate::revisions::history(&*self.0.state(), stack).unwrap().last());
+            Request::of(&read, "test".into(), crate::revisions::history(&self.0.state(), stack).unwrap().last());
         Some(Request { how: How { force: false, prune: Prune::Owned }, ..request })
     }
 
     fn decide(&self, request: &Request) -> Decision {
-        plan(request, Default::default(), &Default::default(), &*self.0.state()).unwrap()
+        plan(request, Default::default(), &Default::default(), &self.0.state()).unwrap()
     }
 
     /// The store must take every plan that a dry run accepts.
@@ -176,7 +176,7 @@ fn a_token_takes_neither_a_closed_path_nor_a_host_from_a_route_for_all() {
     let mut store = Store::new();
     let is_allowed = |store: &Store, host: &str| {
         let request = store.request("demo", &file(&[("web", &format!("x-route: {host}"))])).unwrap();
-        StackLimit::of_token(["demo".to_owned()]).check_request(&request, &*store.0.state()).is_ok()
+        StackLimit::of_token(["demo".to_owned()]).check_request(&request, &store.0.state()).is_ok()
     };
     store.apply("demo", &file(&[("web", "x-route: own.test")]));
     store.apply("other", &file(&[("admin", GUARDED)]));
@@ -193,7 +193,7 @@ fn a_token_takes_no_container_name_of_another_stack() {
     store.apply("other", &file(&[("db", "container_name: taken")]));
     let is_allowed = |name: &str| {
         let request = store.request("demo", &file(&[("db", &format!("container_name: {name}"))])).unwrap();
-        StackLimit::of_token(["demo".to_owned()]).check_request(&request, &*store.0.state()).is_ok()
+        StackLimit::of_token(["demo".to_owned()]).check_request(&request, &store.0.state()).is_ok()
     };
     assert_eq!(["own", "free", "taken"].map(is_allowed), [true, true, false]);
 }

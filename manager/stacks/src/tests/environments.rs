@@ -71,7 +71,7 @@ fn read(cluster: &Cluster, text: String) -> Request {
         stack: Some("shop".into()),
         directory: "/shop".into(),
         domain: "apps.test".into(),
-        stored: crate::settings::values(&*cluster.state(), cluster.stack).unwrap().variables,
+        stored: crate::settings::values(&cluster.state(), cluster.stack).unwrap().variables,
         own_environment: cluster
             .stack
             .strip_prefix("shop-")
@@ -95,7 +95,7 @@ fn perform(cluster: &mut Cluster, work: &Work) {
             let mut stored = Stack { name: stack.into(), ..cluster.state().stack(stack).unwrap() };
             stored.variables.insert("STORED".into(), Confidential(format!("stored-of-{stack}.{number}")));
             cluster.put(&Stack::path(stack), stored.content());
-            crate::amendment::of(&*cluster.state(), stack).unwrap().request
+            crate::amendment::of(&cluster.state(), stack).unwrap().request
         }
         Work::RollBack => {
             Revision::previous(&history).zip(history.last()).map(|(to, last)| Request::of_rollback(to, last))
@@ -108,7 +108,7 @@ fn perform(cluster: &mut Cluster, work: &Work) {
         }
     };
     if let Some(mut request) = request {
-        crate::previews::shape(&mut request, &*cluster.state()).unwrap();
+        crate::previews::shape(&mut request, &cluster.state()).unwrap();
         // A lost host or variable is this stack's own matter. A name that another stack has would be refused too.
         request.accepted_losses =
             cluster.decide(&request).answer.open_losses().iter().map(|loss| loss.name.clone()).collect();

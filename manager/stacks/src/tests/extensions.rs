@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use skep_backend::control::ServiceUpdate;
 use skep_core::admission::services;
+use skep_core::admission::services::ServiceUpdate;
 use skep_core::orchestrator::clearance::Cause;
 use skep_core::world::World;
 use skep_docker_json::requests::{read_service_spec, service_spec};

@@ -1,4 +1,4 @@
-use skep_backend::apply::Object;
+use skep_core::apply::Object;
 
 use crate::testing::Cluster;
 use crate::transactions::Transactions;
@@ -50,9 +50,9 @@ fn a_revision_has_the_digest_that_its_tag_stood_for() {
             spec.task.containers[0].image.clone_from(&pinned);
         }
     }
-    kept_images::record(&mut apply, &*cluster.state());
-    cluster.write(&mut Transactions::of(apply, &*cluster.state()), usize::MAX).unwrap();
-    assert_eq!(kept_images::of_revisions(&*cluster.state()), [pinned.clone()].into());
+    kept_images::record(&mut apply, &cluster.state());
+    cluster.write(&mut Transactions::of(apply, &cluster.state()), usize::MAX).unwrap();
+    assert_eq!(kept_images::of_revisions(&cluster.state()), [pinned.clone()].into());
     let revision = cluster.history().revisions.remove(0);
     assert_eq!(Request::of_rollback(&revision, &revision).wanted.images(), [pinned].into());
 }

@@ -1,5 +1,5 @@
 use serde_json::{Value, json};
-use skep_backend::stacks::StackPlanner;
+use skep_core::stacks::StackPlanner;
 use skep_core::world::World;
 use skep_kubernetes::Manifests;
 use skep_proto::model::secret::SecretData;

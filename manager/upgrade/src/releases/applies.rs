@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::Step;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::Step;
 use skep_proto::model::Document;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::{ApplyRecord, ApplyStage};

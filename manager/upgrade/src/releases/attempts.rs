@@ -2,8 +2,8 @@
 //! fields that the apply may have written. It becomes what such an apply leaves today, the revision of a release that
 //! has failed as incomplete. So the next apply still cleans up after it.
 
-use skep_backend::release::{Field, StoredRelease, as_configs};
-use skep_backend::stacks::Step;
+use skep_core::release::{Field, StoredRelease, as_configs};
+use skep_core::stacks::Step;
 use skep_docker_json::time::rfc3339;
 use skep_proto::model::Meta;
 use skep_proto::model::stack::packed::{AsConfig, Specs};

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_backend::release::{Field, as_configs};
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::ClusterState;
+use skep_core::release::{Field, as_configs};
+use skep_core::stacks::{Draft, Step};
 use skep_core::trial::Trial;
+use skep_core::view::View;
 use skep_proto::labels::{PART_LABEL, REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::Config;
 use skep_proto::model::document::Kind;
@@ -45,7 +45,7 @@ pub struct Parts(Vec<Arc<Config>>);
 
 impl Configs {
     /// A config whose labels cannot be read is an ordinary one.
-    pub fn by_stack(state: &dyn ClusterState) -> BTreeMap<String, Self> {
+    pub fn by_stack(state: &View) -> BTreeMap<String, Self> {
         let mut configs = state.configs();
         configs.retain(|config| config.spec.annotations.labels.contains_key(REVISION_LABEL));
         configs.retain(|config| state.document(&mark_path(config)).is_none());
@@ -96,7 +96,7 @@ impl Parts {
     }
 
     /// For each config, the step that removes it, or else marks it.
-    pub fn retire(&self, state: &dyn ClusterState) -> Vec<Step> {
+    pub fn retire(&self, state: &View) -> Vec<Step> {
         let retire = |config: &Arc<Config>| match is_mounted(state, config) {
             true => Step::Put(Draft::create("", &mark_name(config), &ApiSetting {})),
             false => Step::RemoveConfig(config.id),
@@ -138,7 +138,7 @@ pub fn convert(stack: &OldStack<'_>) -> Vec<Step> {
 }
 
 /// Removes the marks of configs that are gone.
-pub fn remove_outdated_marks(state: &dyn ClusterState) -> Vec<Step> {
+pub fn remove_outdated_marks(state: &View) -> Vec<Step> {
     let marks = state.documents(&Kind::Setting.path("", MARK));
     if marks.is_empty() {
         return Vec::new();
@@ -153,7 +153,7 @@ fn unjudged(number: u64) -> Release {
 }
 
 /// Docker's API continues to show the same config, unless that one stays and keeps its id.
-fn shown_as(state: &dyn ClusterState, configs: &Parts, bytes: &[u8]) -> AsConfig {
+fn shown_as(state: &View, configs: &Parts, bytes: &[u8]) -> AsConfig {
     let first = configs.first();
     AsConfig {
         id: if is_mounted(state, first) { as_configs::for_new(bytes, state).id } else { first.id },
@@ -163,7 +163,7 @@ fn shown_as(state: &dyn ClusterState, configs: &Parts, bytes: &[u8]) -> AsConfig
     }
 }
 
-fn is_mounted(state: &dyn ClusterState, config: &Config) -> bool {
+fn is_mounted(state: &View, config: &Config) -> bool {
     Trial::of(state).execute(Step::RemoveConfig(config.id)).is_err()
 }
 

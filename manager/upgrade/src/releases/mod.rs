@@ -18,11 +18,11 @@ mod undo_documents;
 
 use std::sync::Arc;
 
-use skep_backend::apply::Change;
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::ClusterState;
+use skep_core::apply::ApplyChange;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::{Draft, Step};
 use skep_core::trial::Trial;
+use skep_core::view::View;
 use skep_proto::model::document::{DOCUMENT_BYTES, Kind, Stored};
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::{Document, Timestamp};
@@ -49,7 +49,7 @@ const OF_CONFIGS: &[Phase] = &[
 ];
 
 /// The steps of the first unfinished phase of each stack.
-pub fn next(state: &dyn ClusterState, now: Timestamp) -> Vec<Step> {
+pub fn next(state: &View, now: Timestamp) -> Vec<Step> {
     let mut stacks = Configs::by_stack(state);
     for kind in [Kind::Apply, Kind::Target, Kind::Undo] {
         for document in state.documents(&kind.prefix()) {
@@ -65,7 +65,7 @@ pub fn next(state: &dyn ClusterState, now: Timestamp) -> Vec<Step> {
 
 /// A stack that has something in an old form.
 struct OldStack<'a> {
-    state: &'a dyn ClusterState,
+    state: &'a View,
     name: String,
     configs: Configs,
     /// Those that can be read, by rising number.
@@ -74,7 +74,7 @@ struct OldStack<'a> {
 }
 
 impl<'a> OldStack<'a> {
-    fn read(state: &'a dyn ClusterState, name: String, configs: Configs, now: Timestamp) -> Self {
+    fn read(state: &'a View, name: String, configs: Configs, now: Timestamp) -> Self {
         let is_at_its_path = |one: &StoredRelease| one.document.path == Release::path(&name, one.release.number);
         let releases = StoredRelease::each(state, &name).flatten().filter(is_at_its_path).collect();
         Self { state, name, configs, releases, now }
@@ -120,7 +120,7 @@ impl<'a> OldStack<'a> {
     }
 
     /// One transaction for each part that is not stored yet. They come before the release that refers to them.
-    fn write_parts(&self, parts: &[Change]) -> Vec<Step> {
+    fn write_parts(&self, parts: &[ApplyChange]) -> Vec<Step> {
         parts.iter().filter_map(|part| part.step(self.state).ok().flatten()).collect()
     }
 

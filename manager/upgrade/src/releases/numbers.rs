@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_backend::release::{Field, StoredRelease};
-use skep_backend::stacks::{Draft, Step};
+use skep_core::release::{Field, StoredRelease};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::stack::release::Release;
 
 use super::attempts::Attempt;

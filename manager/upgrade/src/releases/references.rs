@@ -4,8 +4,8 @@
 //! - `undo.apply` is the number of the first release that was planned after its undo. All that counts is whether that
 //!   release exists yet. If it does, the number becomes [`SEEN`]. Otherwise it is kept above the newest release.
 
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::Step;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::Step;
 use skep_proto::model::stack::release::{Failure, Release, State, Undo, Written};
 
 use super::attempts::Attempt;

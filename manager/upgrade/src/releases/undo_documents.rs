@@ -1,8 +1,8 @@
 //! What a release of 0.5.0 has replaced, in one document for each object: `undo.skep/STACK/NUMBER.POSITION`.
 
 use serde::{Deserialize, Serialize};
-use skep_backend::release::{Field, Replaced};
-use skep_backend::stacks::Step;
+use skep_core::release::{Field, Replaced};
+use skep_core::stacks::Step;
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::stack::release::Release;
 use skep_stack::release::replaced::{self, Form};

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use skep_backend::Swarm;
-use skep_daemon::restore::{self, Target};
+use skep_control::Swarm;
+use skep_daemon::restore::{self, RestoreTarget};
 use skep_proto::model::node::CLUSTER_PORT;
 use turmoil::Sim;
 
@@ -129,8 +129,10 @@ impl Aftermath {
             Accident::LostQuorum => nodes::init(&machine, true),
             Accident::Restore => {
                 let backup = saved.backup.lock().clone().context("there is no backup")?;
-                let target =
-                    Target { root: machine.name.clone().into(), advertise: (machine.address, CLUSTER_PORT).into() };
+                let target = RestoreTarget {
+                    root: machine.name.clone().into(),
+                    advertise: (machine.address, CLUSTER_PORT).into(),
+                };
                 machine.start_after(sim, async move {
                     match restore::run(&backup, target).await {
                         Ok(_) => trace::reach(Situation::Restored),

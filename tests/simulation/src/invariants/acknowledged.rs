@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngExt};
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_proto::ControlError;
 
 use crate::trace;
 use crate::work::Ledger;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
-use skep_backend::Swarm;
-use skep_backend::control::LocalState;
+use skep_control::{LocalState, Swarm};
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};

@@ -65,7 +65,8 @@ impl Invariant for MemberDistance {
         for (service, nodes) in nodes {
             let has_free = available(state).any(|node| !nodes.contains(&Some(node.id)));
             if has_free && nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() {
-                let found = findings::find(&Overview::new(&View(state.shared()), &BTreeMap::new()), &Outputs::new());
+                let found =
+                    findings::find(&Overview::new(&View::new(state.shared()), &BTreeMap::new()), &Outputs::new());
                 let is_named = found.iter().any(|finding| finding.object == Object::Service(service.clone()));
                 ensure!(is_named, "the members of {service} are on {nodes:?}, and that is no finding");
             }

@@ -2,7 +2,6 @@
 //! frozen does not run.
 
 use anyhow::ensure;
-use skep_backend::state::ClusterState;
 use skep_core::view::View;
 
 use super::Invariant;
@@ -22,7 +21,7 @@ impl Invariant for OneHolder {
     }
 
     fn on_state(&mut self, _: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
-        let view = View(state.shared());
+        let view = View::new(state.shared());
         if state.services().values().any(|service| !view.held_members(service.id).is_empty()) {
             trace::reach(Situation::MemberHeld);
         }

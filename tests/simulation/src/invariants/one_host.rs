@@ -1,7 +1,7 @@
 //! A node stays with its host while that host answers: a clone of it is refused.
 
 use anyhow::ensure;
-use skep_backend::Swarm;
+use skep_control::Swarm;
 
 use super::Invariant;
 use crate::observed::Observed;

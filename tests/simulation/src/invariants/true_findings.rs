@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use parking_lot::Mutex;
-use skep_backend::Swarm;
+use skep_control::Swarm;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
 use skep_proto::labels::STACK_LABEL;
@@ -138,7 +138,7 @@ impl TrueFindings {
         leader.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
             let managers = control.managers().await;
-            *answer.lock() = Some(findings::find(&Overview::new(&*control.state(), &managers), &Outputs::new()));
+            *answer.lock() = Some(findings::find(&Overview::new(&control.state(), &managers), &Outputs::new()));
         });
     }
 }

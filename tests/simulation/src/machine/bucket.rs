@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use skep_backend::protection;
-use skep_backend::protection::Repositories;
+use skep_backend::repositories;
+use skep_backend::repositories::Repositories;
 use skep_proto::model::backup::{OrderedBackup, RepositoryAccess, SavedBackup, repository_of};
 use skep_proto::model::protection::retention::expired;
 use skep_proto::model::recovery::Origin;
@@ -123,11 +123,11 @@ impl Repositories for Bucket {
     async fn store(
         &self,
         repository: &RepositoryAccess,
-        content: protection::Content,
+        content: repositories::Content,
         backup: Backup,
         _: Retention,
     ) -> Result<(Backup, Result<(), String>), String> {
-        let protection::Content::Secret(bytes) = content else { return Err("images are not simulated".into()) };
+        let repositories::Content::Secret(bytes) = content else { return Err("images are not simulated".into()) };
         work(500).await;
         let saved = add(&repository.path, backup, Data::Bytes(bytes.into()));
         work(500).await;

@@ -30,7 +30,7 @@ use process::{Pace, Process};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use routes::Routes;
-use skep_backend::Swarm;
+use skep_control::Swarm;
 use skep_daemon::swarm::NodeSwarm;
 use skep_daemon::swarm::host::Settings;
 use skep_manager::Manager;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_agent::network::{Network, NetworkError};
-use skep_network::plan::change::{Backends, Change};
+use skep_network::plan::change::{Backends, ViewChange};
 use skep_network::plan::ingress::{self, Ingress};
 use skep_network::plan::names::{Sources, ZoneIndex};
 use skep_network::plan::vip::{self, Vips};
@@ -40,7 +40,7 @@ impl Plans {
 
     /// Only the changes are planned, unless networks differ.
     fn update(&mut self, view: Arc<NetworkView>) {
-        let change = Change::with_paths(&self.view, &view);
+        let change = ViewChange::with_paths(&self.view, &view);
         self.backends.update(&change);
         if change.has_other_networks {
             self.vips = vip::vips(&view, &self.backends, &self.vips);

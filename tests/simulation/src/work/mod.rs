@@ -16,11 +16,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use skep_backend::{ControlError, ControlPlane, Swarm};
 
 use skep_proto::model::NodeId;
 
 pub use phases::Phase;
+use skep_control::{ControlPlane, Swarm};
+use skep_proto::ControlError;
 
 use crate::invariants::acknowledged::Writes;
 use crate::invariants::releases::Images;

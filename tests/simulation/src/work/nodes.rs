@@ -5,8 +5,9 @@ use std::sync::Arc;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use skep_backend::control::{InitRequest, JoinRequest, Rotations};
-use skep_backend::{ControlError, Swarm};
+use skep_backend::swarm::{InitRequest, JoinRequest};
+use skep_control::{Rotations, Swarm};
+use skep_proto::ControlError;
 use skep_proto::model::{Availability, ClusterSpec, Node, NodeId, NodeRole, NodeSpec};
 
 use super::specs::pick;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use skep_backend::ControlError;
-use skep_backend::control::{ObjectFilter, ServiceUpdate};
-use skep_backend::stacks::Draft;
+use skep_control::ObjectFilter;
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::Draft;
+use skep_proto::ControlError;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{ConfigSpec, Document, SecretSpec, Service, ServiceMode, ServiceSpec};
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use skep_backend::{ControlError, Swarm};
+use skep_control::Swarm;
+use skep_proto::ControlError;
 use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateState};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use rand::RngExt;
-use skep_backend::ControlError;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
+use skep_proto::ControlError;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_stack::{Answer, Request, Revision, StackError, Stacks};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::labels::{BACKUP_KEEP_LABEL, BACKUP_LABEL};
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupRequest, NewTarget};

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use rustix::fs::FileType;
 use skep_archive::{self as archive, ArchiveError, Limits, Node};
 use skep_proto::model::ContainerId;
-use skep_proto::model::files::Change;
+use skep_proto::model::files::FileChange;
 
 use crate::containers::{ContainerError, Containers, blocking};
 use crate::runtime::merged::Merged;
@@ -40,14 +40,14 @@ impl Containers {
     ///
     /// # Errors
     /// [`ContainerError::NotFound`]; [`ContainerError::Invalid`] when there are too many.
-    pub async fn changes(&self, id: ContainerId) -> Result<Vec<Change>, ContainerError> {
+    pub async fn changes(&self, id: ContainerId) -> Result<Vec<FileChange>, ContainerError> {
         let changed = self.changed(id).await?;
         blocking(move || changed.list().map_err(super::archive_error)).await
     }
 }
 
 impl Changed {
-    fn list(&self) -> Result<Vec<Change>, ArchiveError> {
+    fn list(&self) -> Result<Vec<FileChange>, ArchiveError> {
         archive::changes(&self.upper, &self.lower.root, &Limits::default())
     }
 

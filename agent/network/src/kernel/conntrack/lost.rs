@@ -22,7 +22,7 @@ use crate::config::{Underlay, node_addresses};
 use crate::doctor::{EchoRequests, echo};
 use crate::error::{NetworkError, Step};
 use crate::kernel::{Inner, blocking};
-use crate::plan::change::Change;
+use crate::plan::change::ViewChange;
 use crate::plan::released_addresses::{self, TaskAddresses};
 
 /// Most tasks that drain are gone before the first check. The pause doubles after each one.
@@ -34,7 +34,7 @@ const SIZE: u32 = 84;
 
 impl Inner {
     /// Watches the tasks on other nodes that no longer serve, until they are gone or serve again.
-    pub(crate) fn watch_withdrawn(self: &Arc<Self>, change: &Change<'_>) {
+    pub(crate) fn watch_withdrawn(self: &Arc<Self>, change: &ViewChange<'_>) {
         let own = self.state().identity.node;
         let pairs = change.endpoints.iter().filter_map(|(old, new)| old.zip(*new));
         let withdrawn = pairs.filter(|(old, new)| old.serving && !new.serving && Some(new.node) != own);
@@ -45,7 +45,7 @@ impl Inner {
     }
 
     /// Aborts the connections to the tasks that the view `before` had on nodes which have booted since.
-    pub(crate) fn abort_rebooted(self: &Arc<Self>, before: &NetworkView, change: &Change<'_>) {
+    pub(crate) fn abort_rebooted(self: &Arc<Self>, before: &NetworkView, change: &ViewChange<'_>) {
         let inner = self.clone();
         let dead = released_addresses::rebooted(before, change, self.state().identity.node);
         if !dead.is_empty() {

@@ -24,7 +24,7 @@ use crate::error::NetworkError;
 use crate::kernel::node::shared::SharedNetwork;
 use crate::netd::SandboxDns;
 use crate::netlink::Neighbour;
-use crate::plan::change::{Backends, Change};
+use crate::plan::change::{Backends, ViewChange};
 use crate::plan::encryption::MeshTransport;
 use crate::plan::ingress::Ingress;
 use crate::plan::names::{LocalName, Sources};
@@ -449,13 +449,13 @@ impl State {
 
     /// Has DNS serve the current view without the tasks that `change` removes, until [`State::withdrawn_view`] is
     /// reset. Before the first view there is nothing to withdraw: the zones of an earlier process stay in use.
-    pub fn withdraw(&mut self, change: &Change<'_>) {
+    pub fn withdraw(&mut self, change: &ViewChange<'_>) {
         if self.view.peers.is_empty() {
             return;
         }
         let left = change.withdrawn(&self.view);
         let mut backends = self.backends.clone();
-        backends.update(&Change::between(&self.view, &left));
+        backends.update(&ViewChange::between(&self.view, &left));
         self.withdrawn_view = Some((Arc::new(left), backends));
     }
 

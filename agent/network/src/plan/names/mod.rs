@@ -13,7 +13,7 @@ use skep_proto::model::view::{EndpointView, NetworkView, ServiceView};
 
 use self::records::DnsRecord;
 use self::ref_counts::ZoneRefCounts;
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::pods::Pods;
 use crate::dns::patch::{ZonePatch, ZonesPatch};
 use crate::dns::zone::{ZoneKey, Zones};
@@ -102,7 +102,12 @@ impl ZoneIndex {
     fn update_pods(&mut self, before: &Sources, after: &Sources, new: &mut RefCounts) {
         let known = self.pods.clone();
         let changed = if before.view.networks == after.view.networks {
-            self.pods.update(&before.view, &after.view, &after.backends, &Change::between(&before.view, &after.view))
+            self.pods.update(
+                &before.view,
+                &after.view,
+                &after.backends,
+                &ViewChange::between(&before.view, &after.view),
+            )
         } else {
             self.pods = Pods::of(&after.view, &after.backends);
             &known.names() | &self.pods.names()
@@ -165,7 +170,7 @@ pub fn addresses_of(view: &NetworkView, network: NetworkId, name: &str) -> BTree
 
 /// Applies the differences between two sources to existing zones.
 fn update(zones: &mut RefCounts, before: &Sources, after: &Sources) {
-    let change = Change::between(&before.view, &after.view);
+    let change = ViewChange::between(&before.view, &after.view);
     let mut changed = BTreeSet::new();
     for (old, now) in &change.endpoints {
         if let Some(task) = old {

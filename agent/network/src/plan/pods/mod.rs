@@ -20,7 +20,7 @@ use skep_proto::model::kube::backends::Resolved;
 use skep_proto::model::kube::namespace::{DNS_SERVICE, POD_NETWORK};
 use skep_proto::model::view::NetworkView;
 
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 
 /// The pods in a view. Copies share equal parts.
 #[derive(Debug, Clone, Default)]
@@ -48,7 +48,7 @@ impl Pods {
         before: &NetworkView,
         after: &NetworkView,
         backends: &Backends,
-        change: &Change<'_>,
+        change: &ViewChange<'_>,
     ) -> BTreeSet<String> {
         let services = change.services.iter().filter_map(|id| after.services.get(id).or(before.services.get(id)));
         let known =

@@ -199,7 +199,7 @@ let mut index = ZoneIndex::of(sources(&before));
         for (tasks, selected) in steps {
             let after = view(&tasks, &selected);
 let known = pods.clone();
-            let names = pods.update(&before, &after, &Backends::of(&after), &Change::between(&before, &after));
+            let names = pods.update(&before, &after, &Backends::of(&after), &ViewChange::between(&before, &after));
             pods.update_vips(&known, &names, &mut vips);
             index.update(sources(&after));
             prop_assert_eq!(&vips, &whole(&after, &vips).1);

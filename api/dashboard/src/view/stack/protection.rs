@@ -1,7 +1,7 @@
 //! What a stack would lose, and the way to its standbys, backups and restores.
 
 use maud::{Html, html};
-use skep_backend::exposure::Exposure;
+use skep_core::exposure::Exposure;
 use skep_proto::command_line::quote;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::role::Role;

@@ -117,7 +117,7 @@ fn a_route_that_another_service_has_does_not_stop_the_workload() {
     let mut other = cluster.service("shop_web").unwrap().spec.clone();
     other.annotations.name = "other".into();
     other.annotations.labels = [("skep.route".into(), "a.test/admin".into())].into_iter().collect();
-    cluster.apply(skep_backend::stacks::Step::CreateService(other));
+    cluster.apply(skep_core::stacks::Step::CreateService(other));
     for object in [ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)] {
         cluster.put(object);
     }
@@ -140,7 +140,7 @@ fn a_guarded_path_of_another_class_does_not_fall_to_an_open_rule() {
     let mut other = cluster.service("shop_web").unwrap().spec.clone();
     other.annotations.name = "other".into();
     other.annotations.labels = [("skep.route".into(), "a.test".into())].into_iter().collect();
-    cluster.apply(skep_backend::stacks::Step::CreateService(other));
+    cluster.apply(skep_core::stacks::Step::CreateService(other));
     cluster.settle();
     assert!(stored(&cluster, "admin").is_some(), "the open route is outside of the namespace");
 }

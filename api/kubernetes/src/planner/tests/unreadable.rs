@@ -1,4 +1,4 @@
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::secret::SecretData;

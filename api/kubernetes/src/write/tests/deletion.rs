@@ -1,6 +1,6 @@
 //! Owners, finalizers and namespaces. The expected results are those of Kubernetes 1.34.
 
-use skep_backend::stacks::StackPlanner;
+use skep_core::stacks::StackPlanner;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The objects of a namespace through a recovery point, into the same cluster and into a new one.
 
-use skep_backend::namespace_objects::{NamespaceObjects, SavedObjects};
+use skep_core::namespace_objects::{NamespaceObjects, SavedObjects};
 use skep_proto::model::document::Stored;
 use skep_proto::model::stack::points::{Interruption, Points};
 use skep_proto::model::{TaskState, Version};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use http::Method;
-use skep_backend::exposure::Exposure;
+use skep_core::exposure::Exposure;
 use skep_docker_json::types::service::Service;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;

@@ -1,7 +1,7 @@
 //! `skep changes`.
 
 use clap::Args;
-use skep_observe::changes::{Change, Changes};
+use skep_observe::changes::{Changes, RecordedChange};
 
 use super::{TimeFlags, get, local_time};
 use crate::client::{Client, encode};
@@ -31,7 +31,7 @@ pub async fn run(flags: ChangesFlags, client: &Client) -> anyhow::Result<()> {
     }
     let mut table = Table::new(&["TIME", "AUTHOR", "ACTION", "KIND", "NAME", "DETAILS"]);
     // Each apply stores its revision in configs.
-    let is_revision = |change: &Change| change.kind == "config" && change.name.contains(".revision.");
+    let is_revision = |change: &RecordedChange| change.kind == "config" && change.name.contains(".revision.");
     for change in found.changes.into_iter().filter(|change| !is_revision(change)) {
         let details = change.details();
         table.row([local_time(change.at.0), change.author, change.action, change.kind, change.name, details]);

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use http::Method;
 use serde_json::Value;
-use skep_backend::exposure::{Exposure, OBJECTS};
+use skep_core::exposure::{Exposure, OBJECTS};
 use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::recovery::SnapshotList;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
-use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
+use skep_core::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupHistory, TargetSummary};
 use skep_proto::model::protection::Protection;

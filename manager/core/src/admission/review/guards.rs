@@ -1,6 +1,5 @@
 //! Guards that cover less than they seem to, or that cannot work.
 
-use skep_cluster::admission::Review;
 use skep_proto::command_line::quote;
 use skep_proto::labels::{ROUTE_LABEL, STACK_LABEL};
 use skep_proto::model::route::filters::forward_auth::Server;
@@ -8,6 +7,7 @@ use skep_proto::model::route::{Route, Tls};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{NetworkId, Service, ServiceSpec};
 
+use crate::admission::review::Review;
 use crate::admission::routes::closed;
 use crate::gateway::renewal;
 use crate::gateway::status::lacks_authenticator;

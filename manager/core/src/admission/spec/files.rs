@@ -1,6 +1,6 @@
 //! Checks secrets, configs and templates of a service, with Swarm's texts (swarmkit `manager/controlapi/service.go`).
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::container::{ContainerSpec, FileTarget};
 use skep_proto::model::{ServiceSpec, TaskSpec};
 use skep_proto::template::task;

@@ -5,7 +5,7 @@ mod pods;
 
 use std::collections::BTreeMap;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::labels::{DEPENDS_ON_LABEL, SCHEDULE_LABEL};
 use skep_proto::model::constraint;
 use skep_proto::model::pre_deploy::MAX_STEPS;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::pod::{Action, PodContainer, PortRedirect, Probe, Role};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{ContainerSpec, TaskSpec};

@@ -2,8 +2,6 @@ mod ports;
 mod routes;
 mod updates;
 
-use skep_cluster::admission::Review;
-use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::node::{ManagerMembership, WireGuard};
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
@@ -13,6 +11,8 @@ use skep_proto::model::{ServiceId, ServiceMode, ServiceSpec};
 
 use super::refusal::to_control_error;
 use super::services;
+use crate::admission::review::Review;
+use crate::admission::services::ServiceUpdate;
 use crate::orchestrator::clearance::Cause;
 use crate::store::{Group, Outcome};
 use crate::world::World;

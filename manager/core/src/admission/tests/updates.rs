@@ -1,4 +1,4 @@
-use skep_cluster::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::Service;
 use skep_proto::model::kube::order;
 use skep_proto::model::service::UpdateState;

@@ -10,7 +10,7 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Dialect, ServiceSpec};
 use skep_proto::text::listed;
 
-use super::{Observed, Plan, Step, Wanted};
+use super::{Observed, Plan, PlanStep, Wanted};
 
 /// Returns `spec`, which comes from the files `of`, with the life cycle and restart policy that it would have in the
 /// cluster.
@@ -88,7 +88,7 @@ fn set(spec: &mut ServiceSpec, is_in_place: bool, of: &Wanted) {
 /// Gives services whose tasks are replaced anyway the life cycle and the default policy of their files.
 pub(super) fn change(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     for step in &mut plan.steps {
-        let Step::ChangeService { name, spec, difference, replaces_tasks: true, .. } = step else { continue };
+        let PlanStep::ChangeService { name, spec, difference, replaces_tasks: true, .. } = step else { continue };
         let Some((of_files, seen)) = wanted.services.get(name).zip(observed.services.get(name)) else { continue };
         let is_drift = |Difference { old, new }: &Difference| {
             old.annotations.name == *name && old.task.restart != new.task.restart
@@ -143,7 +143,7 @@ pub(super) fn restarts_in_place(plan: &Plan, service: &str, observed: &Observed)
 pub(super) fn start_stopped(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     for name in &observed.stopped {
         let Some(seen) = observed.services.get(name) else { continue };
-        let is_it = |step: &Step| matches!(step, Step::ChangeService { name: changed, .. } if changed == name);
+        let is_it = |step: &PlanStep| matches!(step, PlanStep::ChangeService { name: changed, .. } if changed == name);
         // A rollback restores the services that it changes by its own rules.
         let is_restored = wanted.is_rollback && (!seen.spec.task.restarts_in_place || plan.steps.iter().any(is_it));
         if wanted.dialect_of(name) != Dialect::Compose || is_restored {
@@ -154,7 +154,7 @@ pub(super) fn start_stopped(plan: &mut Plan, wanted: &Wanted, observed: &Observe
             let id = seen.id.clone();
             let version = seen.version;
             let spec = seen.spec.clone();
-            plan.steps.push(Step::ChangeService {
+            plan.steps.push(PlanStep::ChangeService {
                 name,
                 id,
                 version,
@@ -164,7 +164,7 @@ pub(super) fn start_stopped(plan: &mut Plan, wanted: &Wanted, observed: &Observe
             });
             plan.steps.len() - 1
         });
-        if let Step::ChangeService { spec, difference, replaces_tasks, .. } = &mut plan.steps[at] {
+        if let PlanStep::ChangeService { spec, difference, replaces_tasks, .. } = &mut plan.steps[at] {
             *replaces_tasks = true;
             difference.force(spec, seen.spec.task.force_update);
         }

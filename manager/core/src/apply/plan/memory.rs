@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::stack::wanted::directives::LifeCycle;
 
-use super::{Observed, Plan, Step, Wanted};
+use super::{Observed, Plan, PlanStep, Wanted};
 
 /// The content of the next revision: the given files, and the remaining objects of earlier files.
 pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
@@ -26,8 +26,8 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
         .retain(|name, own| *own == LifeCycle::Swarm || super::life_cycle::restarts_in_place(plan, name, observed));
     let is_removed = |kind: &str, name: &str| {
         plan.steps.iter().any(|step| match step {
-            Step::RemoveService { name: gone, .. } => kind == "service" && gone == name,
-            Step::RemoveNetwork { name: gone, .. } => kind == "network" && gone == name,
+            PlanStep::RemoveService { name: gone, .. } => kind == "service" && gone == name,
+            PlanStep::RemoveNetwork { name: gone, .. } => kind == "network" && gone == name,
             _ => false,
         })
     };

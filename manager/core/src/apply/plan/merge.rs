@@ -8,7 +8,7 @@ use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::stack::plan::Difference;
 
 use super::life_cycle::with_life_cycle;
-use super::{How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl};
+use super::{How, Observed, Plan, PlanStep, Refusal, ServiceSeen, Wanted, images, of_kubectl};
 
 /// All specs are canonical.
 struct Merge {
@@ -70,7 +70,7 @@ pub(super) fn change(
     let id = seen.id.clone();
     let version = seen.version;
     let difference = Box::new(difference);
-    plan.steps.push(Step::ChangeService { name: name.clone(), id, version, spec, difference, replaces_tasks });
+    plan.steps.push(PlanStep::ChangeService { name: name.clone(), id, version, spec, difference, replaces_tasks });
 }
 
 impl Merge {

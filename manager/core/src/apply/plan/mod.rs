@@ -25,7 +25,7 @@ pub use self::observed::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSee
 pub(super) use self::owner::{Ownership, ownership};
 
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL, STACK_LABEL};
-use skep_proto::model::stack::plan::{How, Plan, Prune, Refusal, Step};
+use skep_proto::model::stack::plan::{How, Plan, PlanStep, Prune, Refusal};
 use skep_proto::model::stack::wanted::{Wanted, references, version_of, with_names};
 use skep_proto::model::{FileKind, ServiceSpec};
 
@@ -71,7 +71,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
 fn networks(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     for (name, spec) in &wanted.networks {
         let Some(seen) = observed.networks.get(name) else {
-            plan.steps.push(Step::MakeNetwork { name: name.clone(), spec: spec.clone() });
+            plan.steps.push(PlanStep::MakeNetwork { name: name.clone(), spec: spec.clone() });
             continue;
         };
         // A difference in `internal` that the last revision has already is not refused.
@@ -138,7 +138,7 @@ fn files(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
             None => file.name.clone(),
             Some(last) => format!("{}-{}", file.name, last + 1),
         };
-        plan.steps.push(Step::MakeFile { kind: file.kind, name: name.clone(), file: index });
+        plan.steps.push(PlanStep::MakeFile { kind: file.kind, name: name.clone(), file: index });
         plan.names.insert(key, name);
     }
 }
@@ -153,7 +153,7 @@ fn create(plan: &mut Plan, name: &str, spec: ServiceSpec, observed: &Observed) {
         return;
     }
     let nodes = notes::nodes(&spec, &observed.nodes);
-    plan.steps.push(Step::MakeService { name: name.to_owned(), spec, nodes });
+    plan.steps.push(PlanStep::MakeService { name: name.to_owned(), spec, nodes });
 }
 
 fn removals(plan: &mut Plan, wanted: &Wanted, observed: &Observed, prune: Prune) {
@@ -176,7 +176,7 @@ fn removals(plan: &mut Plan, wanted: &Wanted, observed: &Observed, prune: Prune)
         }
         let ownership = ownership("service", name);
         if is_removable(ownership) {
-            steps.push(Step::RemoveService { name: name.clone(), id: seen.id.clone() });
+            steps.push(PlanStep::RemoveService { name: name.clone(), id: seen.id.clone() });
             continue;
         }
         if ownership == Ownership::Uncertain {
@@ -198,7 +198,7 @@ fn removals(plan: &mut Plan, wanted: &Wanted, observed: &Observed, prune: Prune)
     plan.steps.extend(steps);
     for (name, seen) in observed.networks.iter().filter(|(name, _)| !wanted.networks.contains_key(*name)) {
         if is_removable(ownership("network", name)) && !used.contains(name.as_str()) {
-            plan.steps.push(Step::RemoveNetwork { name: name.clone(), id: seen.id.clone() });
+            plan.steps.push(PlanStep::RemoveNetwork { name: name.clone(), id: seen.id.clone() });
         }
     }
     if prune == Prune::Nothing {
@@ -210,7 +210,7 @@ fn removals(plan: &mut Plan, wanted: &Wanted, observed: &Observed, prune: Prune)
         let is_current = plan.names.values().any(|name| *name == seen.name);
         let is_owned = seen.is_ours || prune == Prune::Labelled;
         if is_owned && !is_current && !used.contains(&key) && !observed.held.contains(&key) {
-            plan.steps.push(Step::RemoveFile { kind: seen.kind, name: seen.name.clone(), id: seen.id.clone() });
+            plan.steps.push(PlanStep::RemoveFile { kind: seen.kind, name: seen.name.clone(), id: seen.id.clone() });
         }
     }
 }
@@ -221,7 +221,7 @@ fn used_files(plan: &Plan, observed: &Observed) -> BTreeSet<(FileKind, String)> 
         .steps
         .iter()
         .filter_map(|step| match step {
-            Step::RemoveService { name, .. } | Step::ChangeService { name, .. } => Some(name.as_str()),
+            PlanStep::RemoveService { name, .. } | PlanStep::ChangeService { name, .. } => Some(name.as_str()),
             _ => None,
         })
         .collect();

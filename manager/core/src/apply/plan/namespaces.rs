@@ -2,7 +2,7 @@
 
 use skep_proto::model::kube::applied::AppliedPods;
 
-use super::{Observed, Plan, Refusal, Step, Wanted};
+use super::{Observed, Plan, PlanStep, Refusal, Wanted};
 
 /// These steps precede those for services, so that no pod runs without its network policies.
 pub(super) fn set(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
@@ -17,7 +17,7 @@ pub(super) fn set(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
         } else if seen != Some(pods) {
             let pods = Some(Box::new(pods.clone()));
             let present = seen.cloned().map(Box::new);
-            plan.steps.push(Step::SetNamespace { name: name.clone(), pods, present });
+            plan.steps.push(PlanStep::SetNamespace { name: name.clone(), pods, present });
         }
     }
 }
@@ -25,7 +25,7 @@ pub(super) fn set(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
 pub(super) fn remove_unused(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     let is_removed = |service: &String| {
         !observed.services.contains_key(service)
-            || plan.steps.iter().any(|step| matches!(step, Step::RemoveService { name, .. } if name == service))
+            || plan.steps.iter().any(|step| matches!(step, PlanStep::RemoveService { name, .. } if name == service))
     };
     // A stored revision may have no namespaces. Pods that remain although their files are not given keep their
     // policies.
@@ -35,7 +35,7 @@ pub(super) fn remove_unused(plan: &mut Plan, wanted: &Wanted, observed: &Observe
             && services.all(|service| is_removed(service) || wanted.services.contains_key(service))
     };
     let unused = observed.namespaces.iter().filter(|(name, pods)| pods.stack == wanted.name && is_unused(name, pods));
-    let removal = |(name, pods): (&String, &AppliedPods)| Step::SetNamespace {
+    let removal = |(name, pods): (&String, &AppliedPods)| PlanStep::SetNamespace {
         name: name.clone(),
         pods: None,
         present: Some(Box::new(pods.clone())),

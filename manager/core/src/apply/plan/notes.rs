@@ -10,10 +10,10 @@ use skep_proto::model::{Availability, Node, NodeState, ServiceSpec};
 use skep_proto::template::task::{TaskContext, expand_text};
 use skep_proto::text::listed;
 
-use super::{Observed, Step, VolumeSeen};
+use super::{Observed, PlanStep, VolumeSeen};
 
-pub fn of_volumes(step: &Step, observed: &Observed) -> Vec<String> {
-    let Step::ChangeService { name, spec, difference, .. } = step else { return Vec::new() };
+pub fn of_volumes(step: &PlanStep, observed: &Observed) -> Vec<String> {
+    let PlanStep::ChangeService { name, spec, difference, .. } = step else { return Vec::new() };
     let mut notes = Vec::new();
     if difference.is_only_of_storage() {
         notes.push(format!("service {name}: only the record of its storage changes; no task is restarted"));

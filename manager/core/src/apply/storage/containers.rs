@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::apply::Beside;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::MountSource;
 use skep_proto::model::service_storage::{RelativeMount, is_spread};
@@ -14,6 +13,7 @@ use skep_proto::model::{NodeId, ServiceMode, TaskState};
 use skep_proto::reference::Reference;
 
 use super::{Member, Project, below, overlap};
+use crate::apply::Beside;
 
 impl<'a> Project<'a> {
     fn containers(&self) -> impl Iterator<Item = (NodeId, &'a FoundContainer)> + use<'a> {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::apply::{Beside, EmptyStart};
 use skep_proto::labels::RESTORE_FROM_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::stack::storage::{MountPoint, Origin, SLOT, Storage, StorageKind, folder_words};
@@ -12,6 +11,7 @@ use skep_proto::model::{ServiceSpec, Task, TaskState};
 
 use super::{Member, Project, below, overlap, slug};
 use crate::apply::plan::{Ownership, ownership};
+use crate::apply::{Beside, EmptyStart};
 
 /// Warns of each mount target that a rollback switches to other storage. The user has asked for that revision, so these
 /// do not count as losses.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::state::{GroupFit, ServiceGroup};
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
@@ -10,6 +9,7 @@ use skep_proto::text::listed;
 
 use super::devices::devices;
 use super::{Project, Shared, Tie, constraints};
+use crate::placement::groups::{GroupFit, ServiceGroup};
 
 #[derive(Default)]
 struct Group {

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_cluster::state::{GroupFit, ServiceGroup};
 use skep_proto::model::container::Mount;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service_storage::is_spread;
@@ -13,6 +12,7 @@ use skep_proto::model::{Availability, Node, NodeId, ServiceMode, ServiceSpec};
 
 use super::paths::host_paths;
 use super::{Project, Shared, Tie};
+use crate::placement::groups::{GroupFit, ServiceGroup};
 
 impl Project<'_> {
     /// Services on the host's network find each other on its loopback address.

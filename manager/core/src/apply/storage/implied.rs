@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::apply::{Beside, EmptyStart};
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::stack::storage::{SLOT, anonymous_volume};
 use skep_proto::path::clean_absolute;
 
 use super::{Facts, Member, Project, Resolved};
+use crate::apply::{Beside, EmptyStart};
 
 impl Project<'_> {
     /// Gives each slot a named volume in place of an anonymous one, since Compose keeps those when it replaces a

@@ -33,9 +33,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use skep_cluster::apply::{Facts, Resolved};
-use skep_cluster::stack_storage::known;
-use skep_cluster::state::ClusterState;
 use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::container::Mount;
 use skep_proto::model::document::Unreadable;
@@ -50,9 +47,12 @@ use skep_proto::path::{below, overlap};
 use skep_proto::text::listed;
 
 use crate::admission::ports::has_ports_only_on;
+use crate::apply::{Facts, Resolved};
+use crate::stack_storage::known;
+use crate::view::View;
 
 /// `last` is the stack at the last apply.
-pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &dyn ClusterState, facts: &Facts, how: How) -> Resolved {
+pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &View, facts: &Facts, how: How) -> Resolved {
     let Some(checkout) = &wanted.checkout else { return inherit(wanted, state) };
     let mut project = Project { last, ..Project::of(wanted, checkout, state, facts) };
     project.name_anonymous_volumes();
@@ -83,7 +83,7 @@ pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &dyn ClusterState,
 }
 
 /// The names of the networks that the files or the cluster have as internal.
-fn internal_networks(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
+fn internal_networks(wanted: &Wanted, state: &View) -> BTreeSet<String> {
     let present = state.networks();
     let specs = present.iter().map(|network| &network.spec).chain(wanted.networks.values());
     specs.filter(|spec| spec.internal).map(|spec| spec.annotations.name.clone()).collect()
@@ -91,7 +91,7 @@ fn internal_networks(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<Stri
 
 /// Keeps the storage decisions of the present services. Used for rollbacks, `skep stack deploy` and clients of earlier
 /// releases, which send no checkout.
-fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
+fn inherit(wanted: &Wanted, state: &View) -> Resolved {
     let mut result = Resolved::default();
     // A path ties its whole group to a node.
     let has_no_paths = wanted.services.values().flat_map(|spec| spec.mounts()).all(|mount| mount.host_path().is_none());
@@ -122,7 +122,7 @@ struct Project<'a> {
     checkout: &'a Checkout,
     /// The stack at the last apply.
     last: Option<&'a Wanted>,
-    state: &'a dyn ClusterState,
+    state: &'a View,
     facts: &'a Facts,
     /// Sorted by name. The steps refer to members by their position.
     members: Vec<Member>,
@@ -176,7 +176,7 @@ impl Tie {
 }
 
 impl<'a> Project<'a> {
-    fn of(wanted: &'a Wanted, checkout: &'a Checkout, state: &'a dyn ClusterState, facts: &'a Facts) -> Self {
+    fn of(wanted: &'a Wanted, checkout: &'a Checkout, state: &'a View, facts: &'a Facts) -> Self {
         let mut existing = state.services();
         existing.retain(|service| service.spec.annotations.is_of(&wanted.name));
         let by_name: BTreeMap<&String, _> = existing.iter().map(|one| (&one.spec.annotations.name, one)).collect();
@@ -325,7 +325,7 @@ fn constraints(spec: &ServiceSpec) -> HashSet<Constraint> {
 }
 
 /// The stack's record of its storage after an apply.
-pub fn record_after(wanted: &Wanted, state: &dyn ClusterState) -> Result<StackStorage, Unreadable> {
+pub fn record_after(wanted: &Wanted, state: &View) -> Result<StackStorage, Unreadable> {
     let mut storage = known(state, &wanted.name)?;
     let is_placed = |spec: &&ServiceSpec| {
         spec.storage.is_some()

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::Beside;
 use skep_proto::model::mount_source::is_system_path;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::{Storage, StorageKind};
@@ -12,6 +11,7 @@ use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 use skep_proto::path::clean_absolute;
 
 use super::{Project, Shared, Tie, below, overlap};
+use crate::apply::Beside;
 
 /// A host path, with the mounted paths in it.
 #[derive(Default, Clone)]

@@ -11,7 +11,7 @@ use skep_proto::model::stack::wanted::checkout::{ClientPath, PathKind};
 use skep_proto::model::{Availability, ServiceSpec};
 
 use super::{Project, below, overlap, slug};
-use skep_cluster::apply::NodePath;
+use crate::apply::NodePath;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::Beside;
 use skep_proto::labels::PER_NODE_LABEL;
 use skep_proto::model::container::{Driver, Mount, MountKind};
 use skep_proto::model::service_storage::is_spread;
@@ -11,6 +10,7 @@ use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use super::{Project, Shared, Tie, constraints};
+use crate::apply::Beside;
 
 /// The mounts of one volume.
 struct Use {

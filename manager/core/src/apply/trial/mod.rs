@@ -5,17 +5,18 @@ mod review;
 
 use std::collections::BTreeSet;
 
-use skep_cluster::ControlError;
-use skep_cluster::admission::Trial;
-use skep_cluster::apply::{Change, Object};
-use skep_cluster::state::ClusterState;
+use skep_proto::ControlError;
 use skep_proto::model::FileKind;
-use skep_proto::model::stack::plan::{Plan, Refusal, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep, Refusal};
 use skep_proto::model::stack::revision::config_prefix;
 use skep_proto::model::stack::wanted::Wanted;
 
+use crate::apply::{ApplyChange, Object};
+use crate::trial::Trial;
+use crate::view::View;
+
 /// Checks the plan by itself, and puts its steps in the order in which they are shown. Returns warnings.
-pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
+pub fn check(plan: &mut Plan, wanted: &Wanted, state: &View) -> Vec<String> {
     let warnings = pod_security::check(plan, wanted, state);
     plan.refusals.extend(reserved_names(plan));
     order(&mut plan.steps, &Trial::of(state));
@@ -23,10 +24,10 @@ pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<
 }
 
 /// Puts the plan's changes in an order that works, and adds refusals and notes to it. Returns warnings.
-pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
+pub fn try_out(changes: &mut Vec<ApplyChange>, plan: &mut Plan, wanted: &Wanted, state: &View) -> Vec<String> {
     let mut trial = Trial::of(state);
     let all = std::mem::take(changes);
-    let counts: Vec<_> = all.chunk_by(Change::is_like).map(<[Change]>::len).collect();
+    let counts: Vec<_> = all.chunk_by(ApplyChange::is_like).map(<[ApplyChange]>::len).collect();
     let mut all = all.into_iter();
     for alike in counts.into_iter().map(|count| all.by_ref().take(count).collect()) {
         // Later kinds of changes would only show the consequences of a refusal.
@@ -41,29 +42,31 @@ pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, stat
 
 fn reserved_names(plan: &Plan) -> Vec<Refusal> {
     let prefix = config_prefix(&plan.stack);
-    let refusal = |step: &Step| {
-        let Step::MakeFile { kind: FileKind::Config, name, .. } = step else { return None };
+    let refusal = |step: &PlanStep| {
+        let PlanStep::MakeFile { kind: FileKind::Config, name, .. } = step else { return None };
         let message = format!("the name {name} is reserved for the revisions of the stack: choose another one");
         name.starts_with(&prefix).then(|| Refusal { about: name.clone(), message })
     };
     plan.steps.iter().filter_map(refusal).collect()
 }
 
-fn order(steps: &mut [Step], trial: &Trial) {
+fn order(steps: &mut [PlanStep], trial: &Trial) {
     // A network that names no subnet could get the one that a later network names.
-    for networks in steps.chunk_by_mut(|a, b| matches!((a, b), (Step::MakeNetwork { .. }, Step::MakeNetwork { .. }))) {
-        networks.sort_by_key(|step| matches!(step, Step::MakeNetwork { spec, .. } if spec.ipam.is_empty()));
+    for networks in
+        steps.chunk_by_mut(|a, b| matches!((a, b), (PlanStep::MakeNetwork { .. }, PlanStep::MakeNetwork { .. })))
+    {
+        networks.sort_by_key(|step| matches!(step, PlanStep::MakeNetwork { spec, .. } if spec.ipam.is_empty()));
     }
-    if steps.iter().any(|step| matches!(step, Step::RemoveService { .. })) {
+    if steps.iter().any(|step| matches!(step, PlanStep::RemoveService { .. })) {
         let rivals: BTreeSet<_> =
-            steps.iter().filter_map(Step::written).flat_map(|(_, spec)| trial.rivals(spec)).collect();
-        steps.sort_by_key(|step| !matches!(step, Step::RemoveService { name, .. } if rivals.contains(name)));
+            steps.iter().filter_map(PlanStep::written).flat_map(|(_, spec)| trial.rivals(spec)).collect();
+        steps.sort_by_key(|step| !matches!(step, PlanStep::RemoveService { name, .. } if rivals.contains(name)));
     }
 }
 
 /// Tries changes of one kind, and moves the successful ones to `done`. A refused change is tried again as long as
 /// others succeed, because it may need a port that another change frees.
-fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut Trial) -> Result<(), Vec<Refusal>> {
+fn run(mut left: Vec<ApplyChange>, done: &mut Vec<ApplyChange>, trial: &mut Trial) -> Result<(), Vec<Refusal>> {
     loop {
         let count = left.len();
         let mut deferred = BTreeSet::new();
@@ -90,19 +93,17 @@ fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut Trial) -> Resu
     }
 }
 
-fn execute(change: &Change, trial: &mut Trial) -> Result<(), ControlError> {
+fn execute(change: &ApplyChange, trial: &mut Trial) -> Result<(), ControlError> {
     let step = match change.wanted {
         // The planner of the Kubernetes API does not run on the copy. It would create the network of the pods.
-        Object::Namespace(_) => {
-            skep_cluster::pod_network::missing(trial.state()).map(skep_cluster::stacks::Step::CreateNetwork)
-        }
+        Object::Namespace(_) => crate::pod_network::missing(trial.state()).map(crate::stacks::Step::CreateNetwork),
         _ => change.step(trial.state()).map_err(|why| ControlError::FailedPrecondition(why.to_string()))?,
     };
     step.map_or(Ok(()), |step| trial.execute(step))
 }
 
 /// `left` names the changes of the same kind as `change` that were not made.
-fn explain(change: &Change, error: &ControlError, left: &BTreeSet<String>, trial: &Trial) -> Refusal {
+fn explain(change: &ApplyChange, error: &ControlError, left: &BTreeSet<String>, trial: &Trial) -> Refusal {
     let advice = match (&change.wanted, error) {
         (Object::Network(_) | Object::File(..), ControlError::NameConflict(_)) => {
             ", and does not belong to this stack: choose another name, or declare it as external"

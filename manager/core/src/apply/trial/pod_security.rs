@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use skep_cluster::state::ClusterState;
 use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::kube::pod_security::Policy;
-use skep_proto::model::stack::plan::{Plan, Refusal, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
+
+use crate::view::View;
 
 /// Judges the workloads that get new pods, by their namespace's labels in the cluster and in the files.
 /// Returns warnings.
-pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
+pub fn check(plan: &mut Plan, wanted: &Wanted, state: &View) -> Vec<String> {
     let manifests: BTreeMap<_, _> =
         wanted.objects.iter().filter_map(|one| Some((one.service.as_ref()?, &one.document))).collect();
     let mut warnings = Vec::new();
     for step in &plan.steps {
         let name = match step {
-            Step::MakeService { name, .. } | Step::ChangeService { name, replaces_tasks: true, .. } => name,
+            PlanStep::MakeService { name, .. } | PlanStep::ChangeService { name, replaces_tasks: true, .. } => name,
             _ => continue,
         };
         let Some(manifest) = manifests.get(name) else { continue };

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::state::ClusterState;
 use skep_proto::model::Dialect;
 use skep_proto::model::node::Allowance;
-use skep_proto::model::stack::plan::{Plan, Refusal, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
+
+use crate::view::View;
 
 /// A service, and the allowances that its node lacks for it.
 struct Lacking<'a> {
@@ -16,12 +17,13 @@ struct Lacking<'a> {
 }
 
 /// `after` is the state with the whole release applied. Returns warnings.
-pub fn add_to(plan: &mut Plan, wanted: &Wanted, before: &dyn ClusterState, after: &dyn ClusterState) -> Vec<String> {
+pub fn add_to(plan: &mut Plan, wanted: &Wanted, before: &View, after: &View) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut lacking = Vec::new();
     for step in &plan.steps {
-        let (Step::MakeService { name, .. } | Step::ChangeService { name, .. } | Step::RemoveService { name, .. }) =
-            step
+        let (PlanStep::MakeService { name, .. }
+        | PlanStep::ChangeService { name, .. }
+        | PlanStep::RemoveService { name, .. }) = step
         else {
             continue;
         };

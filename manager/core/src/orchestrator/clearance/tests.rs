@@ -1,4 +1,3 @@
-use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::pre_deploy::PreDeployStep;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
@@ -6,7 +5,7 @@ use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{ServiceId, Task};
 
 use super::*;
-use crate::admission::services::changed_for;
+use crate::admission::services::{ServiceUpdate, changed_for};
 use crate::volumes::moves::tests::world;
 use crate::world::World;
 

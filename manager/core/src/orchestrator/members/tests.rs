@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use skep_cluster::state::HeldMember;
 use skep_proto::model::kube::placement::{NO_EXECUTE, Taint};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::{NodeId, ServiceId, ServiceMode, Task};
 
 use super::*;
 use crate::orchestrator::revision;
+use crate::placement::holder::HeldMember;
 use crate::reconcile::Env;
 use crate::world::World;
 

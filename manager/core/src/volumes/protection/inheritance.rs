@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::exposure::data::{claim, storage};
 use skep_proto::labels::{FAILOVER_LABEL, STACK_LABEL, STANDBY_LABEL};
 use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::protection::Protection;
@@ -15,6 +14,7 @@ use skep_proto::model::volume::{Inherited, STAY};
 use skep_proto::model::{ClusterVolume, Document, Labels, Service, ServiceMode};
 
 use super::{ROUND, Round, is_unique};
+use crate::exposure::data::{claim, storage};
 use crate::placement::mounts;
 use crate::store::State;
 use crate::volumes::group::VolumeGroup;

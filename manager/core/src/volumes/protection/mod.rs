@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
-use skep_cluster::protection::LocatedVolumes;
 use skep_proto::model::recovery::LastRound;
 use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp, VolumeId};
 
@@ -37,6 +36,7 @@ use crate::placement::location;
 use crate::placement::targets::Targets;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Kind, State, Touched};
+use crate::volumes::parts::LocatedVolumes;
 
 /// The maximum number of records that one plan changes, so that the plan fits into a log entry.
 const ROUND: usize = 64;

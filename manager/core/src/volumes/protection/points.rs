@@ -1,7 +1,6 @@
 //! Backs up the parts of a stack's recovery point in one run, and restores them.
 
 use rand::Rng;
-use skep_cluster::protection::{PartRestore, PointRun};
 use skep_proto::model::backup::BackupRun;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::stack::points::{Points, folder_name};
@@ -14,6 +13,7 @@ use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::VolumeGroup;
+use crate::volumes::parts::{PartRestore, PointRun};
 use crate::volumes::recorder::new_record;
 
 /// Begins the backup of all parts, and returns the sequence number of the run.

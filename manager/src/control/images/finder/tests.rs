@@ -1,6 +1,6 @@
 use async_trait::async_trait;
-use skep_backend::RemoteError;
 use skep_backend::image_transfer::Archive;
+use skep_control::RemoteError;
 use skep_core::world::World;
 
 use super::*;

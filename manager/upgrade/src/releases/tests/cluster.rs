@@ -6,15 +6,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
-use skep_backend::apply::History;
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
+use skep_control::state::Followed;
+use skep_core::apply::History;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::{Draft, Step};
+use skep_core::view::View;
 use skep_core::world::World;
 use skep_io::thread::Workers;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
+use skep_proto::ControlError;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Document, DocumentId, TaskState, Version};
@@ -48,11 +50,11 @@ impl Cluster {
     }
 
     pub fn history(&self) -> History {
-        skep_stack::revisions::history(&*self.state(), STACK).unwrap()
+        skep_stack::revisions::history(&self.state(), STACK).unwrap()
     }
 
     pub fn releases(&self) -> Vec<StoredRelease> {
-        StoredRelease::each(&*self.state(), STACK).flatten().collect()
+        StoredRelease::each(&self.state(), STACK).flatten().collect()
     }
 
     /// `SERVICE IMAGE` for each service of the stack.
@@ -138,11 +140,11 @@ impl Cluster {
 
 #[async_trait]
 impl Documents for Cluster {
-    fn state(&self) -> Arc<dyn ClusterState> {
+    fn state(&self) -> Arc<View> {
         self.world().cluster_state()
     }
 
-    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
+    async fn current_state(&self) -> Result<Arc<View>, ControlError> {
         Ok(self.state())
     }
 

@@ -3,10 +3,10 @@ mod old_forms;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skep_backend::Documents;
-use skep_backend::release::as_configs::ShownConfig;
-use skep_backend::release::{Field, next_number};
-use skep_backend::stacks::Step;
+use skep_control::Documents;
+use skep_core::release::as_configs::ShownConfig;
+use skep_core::release::{Field, next_number};
+use skep_core::stacks::Step;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_BYTES, Kind, Stored};
 use skep_proto::model::secret::SecretData;
@@ -20,7 +20,7 @@ const SEEDS: u64 = 200;
 
 fn next(cluster: &Cluster) -> Vec<Step> {
     let state = cluster.state();
-    super::next(&*state, state.now())
+    super::next(&state, state.now())
 }
 
 /// Each leader is killed after some of its steps.
@@ -67,7 +67,7 @@ fn check_forms(case: &Case) {
     }
     let configs: Vec<_> = state.configs().iter().map(|config| config.id).collect();
     assert_eq!(configs, case.mounted.as_slice());
-    assert!(ShownConfig::all(&*state, None).iter().all(|shown| Some(shown.config.id) != case.mounted));
+    assert!(ShownConfig::all(&state, None).iter().all(|shown| Some(shown.config.id) != case.mounted));
     for one in case.cluster.releases() {
         assert!(one.release.number == one.release.revision && one.release.specs.is_some());
     }
@@ -121,7 +121,7 @@ async fn check_rollbacks(case: &Case) {
 
 async fn check_next_apply(case: &Case) {
     let number = case.cluster.history().next_number();
-    assert!(next_number(&*case.cluster.state(), STACK) <= number);
+    assert!(next_number(&case.cluster.state(), STACK) <= number);
     let answer = case.cluster.store(&file(20, "", "")).await;
     assert_eq!(answer.plan.drift, [], "neither an undo nor an unfinished apply is a manual change");
     assert_eq!(answer.accepted.unwrap().revision, number);
@@ -147,7 +147,7 @@ async fn docker_sees_the_same_config_afterwards() {
     let cluster = with_one_old_revision().await;
     let before = cluster.state().configs().remove(0);
     migrate(&cluster, &mut StdRng::seed_from_u64(0));
-    assert_eq!(ShownConfig::all(&*cluster.state(), None).remove(0).config, before);
+    assert_eq!(ShownConfig::all(&cluster.state(), None).remove(0).config, before);
 }
 
 #[tokio::test]
@@ -178,9 +178,9 @@ async fn a_damaged_revision_still_refuses_applies_until_it_is_removed() {
     let cluster = with_one_old_revision().await;
     cluster.execute(Step::CreateConfig(configs("2", DAMAGED.as_bytes()).remove(0)));
     migrate(&cluster, &mut StdRng::seed_from_u64(0));
-    let error = skep_stack::revisions::history(&*cluster.state(), STACK).unwrap_err().to_string();
+    let error = skep_stack::revisions::history(&cluster.state(), STACK).unwrap_err().to_string();
     assert!(error.ends_with("`skep config rm demo.revision.2.1` removes it"), "{error}");
-    cluster.execute(ShownConfig::find(&*cluster.state(), "demo.revision.2.1")[0].removal());
+    cluster.execute(ShownConfig::find(&cluster.state(), "demo.revision.2.1")[0].removal());
     assert_eq!(cluster.history().last_number(), 1);
 }
 

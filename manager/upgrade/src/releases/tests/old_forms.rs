@@ -6,9 +6,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 use serde_json::json;
-use skep_backend::Documents;
-use skep_backend::release::{Field, PART_BYTES, StoredRelease, as_configs};
-use skep_backend::stacks::Step;
+use skep_control::Documents;
+use skep_core::release::{Field, PART_BYTES, StoredRelease, as_configs};
+use skep_core::stacks::Step;
 use skep_proto::labels::{FAILED_LABEL, REVISION_LABEL};
 use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
 use skep_proto::model::document::{Kind, Stored};
@@ -217,7 +217,7 @@ impl Writer<'_> {
             parts.extend(Field::Replaced.pack(STACK, number, &bytes).1);
         }
         for part in parts {
-            self.cluster.execute(part.step(&*self.cluster.state()).unwrap().unwrap());
+            self.cluster.execute(part.step(&self.cluster.state()).unwrap().unwrap());
         }
         self.put(&release);
         // A client of 0.2.0 has taken the same number.

@@ -48,7 +48,7 @@ pub enum Prune {
 /// A change, complete enough to be executed without further decisions. References to secrets and configs that are
 /// created in the same plan have names in place of ids.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum PlanStep {
     MakeNetwork {
         name: String,
         spec: NetworkSpec,
@@ -129,7 +129,7 @@ pub struct Loss {
 pub struct Plan {
     pub stack: String,
     /// In order of execution.
-    pub steps: Vec<Step>,
+    pub steps: Vec<PlanStep>,
     /// Changes outside of the files, which are kept. Each has the files' values as its new spec.
     pub drift: Vec<Difference>,
     /// Information for the user.
@@ -146,7 +146,7 @@ pub struct Plan {
     pub names: BTreeMap<(FileKind, String), String>,
 }
 
-impl Step {
+impl PlanStep {
     /// The service that it creates or changes, with its new spec.
     pub fn written(&self) -> Option<(&String, &ServiceSpec)> {
         match self {
@@ -177,6 +177,6 @@ impl Plan {
 
     /// The services that it creates or changes, with their new specs.
     pub fn written(&self) -> impl Iterator<Item = (&String, &ServiceSpec)> {
-        self.steps.iter().filter_map(Step::written)
+        self.steps.iter().filter_map(PlanStep::written)
     }
 }

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use skep_backend::authority::{Account, Authority, AuthorityError, Window};
-use skep_backend::control::Resolve;
-use skep_backend::protection::{Content, Repositories};
-use skep_backend::stacks::PinImages;
+use skep_backend::repositories::{Content, Repositories};
 use skep_backend::way_in::{DnsError, ProbeError, Records, Update, WayInClient, Zone};
+use skep_control::stacks::PinImages;
+use skep_core::stacks::Resolve;
 use skep_identity::{Dialer, Stream};
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::tunnel::Tunnel;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use futures_util::StreamExt;
-use skep_backend::{Documents, Engine};
+use skep_backend::Engine;
+use skep_control::Documents;
 use skep_manager::Manager;
 use skep_manager::store::{Group, Proposals, Propose};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, TaskOwner};

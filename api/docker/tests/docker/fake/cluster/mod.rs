@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use skep_backend::remote::EngineStreams;
-use skep_backend::{ControlPlane, Documents};
+use skep_control::remote::EngineStreams;
+use skep_control::{ControlPlane, Documents};
 use skep_core::allocator::Allocator;
 use skep_core::reconcile::{Env, Planner};
 use skep_docker as docker;

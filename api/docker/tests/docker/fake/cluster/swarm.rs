@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skep_backend::control::{InitRequest, JoinRequest, LocalState, SwarmStatus};
-use skep_backend::remote::EngineStreams;
-use skep_backend::{BoxDuplex, ControlError, ControlPlane, Swarm};
+use skep_backend::BoxDuplex;
+use skep_backend::swarm::{InitRequest, JoinRequest};
+use skep_control::remote::EngineStreams;
+use skep_control::{ControlPlane, LocalState, Swarm, SwarmStatus};
+use skep_proto::ControlError;
 use skep_proto::model::NodeId;
 
 use super::World;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use skep_backend::EngineError;
-use skep_proto::model::files::{Change, ChangeKind, Commit, Extraction, PathStat};
+use skep_proto::model::files::{ChangeKind, Commit, Extraction, FileChange, PathStat};
 
 use super::{DIGEST, FakeEngine};
 
@@ -42,9 +42,9 @@ impl FakeEngine {
         Ok(())
     }
 
-    pub(super) async fn changes(&self, reference: &str) -> Result<Vec<Change>, EngineError> {
+    pub(super) async fn changes(&self, reference: &str) -> Result<Vec<FileChange>, EngineError> {
         self.container(reference).await?;
-        let change = |path: &str, kind| Change { path: path.into(), kind };
+        let change = |path: &str, kind| FileChange { path: path.into(), kind };
         Ok(vec![
             change("/etc", ChangeKind::Modified),
             change("/etc/motd", ChangeKind::Deleted),

@@ -30,7 +30,7 @@ use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint,
     PullProgress, Volume,
 };
-use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
+use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::image_transfer::{FoundRepository, PushProgress};
 use skep_proto::model::stats::Measured;
 
@@ -193,7 +193,7 @@ impl Engine for FakeEngine {
         self.write_files(reference, path, archive, options).await
     }
 
-    async fn changes(&self, reference: &str) -> Result<Vec<Change>, EngineError> {
+    async fn changes(&self, reference: &str) -> Result<Vec<FileChange>, EngineError> {
         self.changes(reference).await
     }
 
@@ -321,7 +321,7 @@ impl Engine for FakeEngine {
         Ok(3000)
     }
 
-    async fn container_size(&self, _: &skep_backend::control::Reference) -> Result<u64, EngineError> {
+    async fn container_size(&self, _: &skep_backend::Reference) -> Result<u64, EngineError> {
         Ok(200)
     }
 

@@ -1,12 +1,12 @@
 //! The volumes of a stack: one node, one standby, and one moment.
 
-use skep_cluster::stacks::Draft;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::Moment;
 use skep_proto::model::stack::policy::{DEFAULT, Policy};
 use skep_proto::model::stack::{NAME, Stack};
 
 use super::*;
+use crate::stacks::Draft;
 use crate::store::{Change, Group};
 
 /// With `data` on n1 and `files` on n2.

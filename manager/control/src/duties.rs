@@ -16,9 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_core::view::View;
 use skep_proto::model::Timestamp;
-
-use crate::state::ClusterState;
 
 /// The time of a job that waits for nothing.
 pub const AT_ONCE: Timestamp = Timestamp(0);
@@ -37,10 +36,10 @@ pub trait Duty: Send + Sync + 'static {
     const CAN_CANCEL: bool = true;
 
     /// The jobs that exist in this state, whether or not they are due. Pure.
-    fn jobs(&self, state: &Arc<dyn ClusterState>) -> BTreeSet<Self::Job>;
+    fn jobs(&self, state: &Arc<View>) -> BTreeSet<Self::Job>;
 
     /// When a job is to run next, or `None` if it waits for a change of the state. Pure.
-    fn due_at(&self, state: &Arc<dyn ClusterState>, job: &Self::Job, runs: Runs<Self::Note>) -> Option<Timestamp>;
+    fn due_at(&self, state: &Arc<View>, job: &Self::Job, runs: Runs<Self::Note>) -> Option<Timestamp>;
 
     /// Runs a job once, and logs its failure. The state may have changed since the plan.
     ///
