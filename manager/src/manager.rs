@@ -278,9 +278,8 @@ impl Manager {
             way_in: deps.way_in,
         };
         parts.spawn(erase(leader.run(stop.clone())));
-        let dispatching = Arc::clone(&dispatcher);
         let stop_dispatching = stop.clone();
-        parts.spawn(erase(async move { dispatching.run(stop_dispatching).await }));
+        parts.spawn(erase(async move { dispatcher.run(stop_dispatching).await }));
 
         let parts = Mutex::new(parts);
         let runtime = Mutex::new(runtime);

@@ -18,7 +18,7 @@ enum Write {
 /// # Errors
 /// When there is no such document or it can be read, and those of [`Documents::remove_document`].
 pub async fn discard(control: &dyn ControlPlane, path: &str) -> Result<(), ControlError> {
-    let write = decide(&control.current_state().await?, path)?;
+    let write = decide(&*control.current_state().await?, path)?;
     match write {
         Write::Remove(id, version) => control.remove_document(id, version).await,
         Write::Put(document) => control.put_document(document).await.map(drop),

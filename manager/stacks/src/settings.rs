@@ -103,9 +103,7 @@ pub async fn change(control: &dyn Documents, stack: &str, change: &SettingsChang
 /// # Errors
 /// Those of the store.
 pub async fn end(control: &dyn Documents, stack: &str) -> Result<bool, StackError> {
-    let is_preview = control.current_state().await?.preview(stack)?.is_some();
-    if is_preview {
-        crate::previews::update(control, stack, |preview| preview.is_ending = true).await?;
+    if crate::previews::end(control, stack).await? {
         return Ok(true);
     }
     let has_followed = remove_documents(control, stack, &[Kind::Follow]).await?;

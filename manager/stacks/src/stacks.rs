@@ -90,7 +90,7 @@ impl Stacks {
         number: Option<u64>,
         wait: Duration,
     ) -> Result<Option<Progress>, StackError> {
-        let mut progress = release::progress(&self.documents.current_state().await?, stack, number);
+        let mut progress = release::progress(&*self.documents.current_state().await?, stack, number);
         let Followed { state, changes } = self.documents.follow();
         let states = stream::iter([state]).chain(changes.map(|change| change.state));
         let mut states = std::pin::pin!(states.take_until(tokio::time::sleep(wait)));
@@ -134,7 +134,7 @@ impl Stacks {
     /// Stops the apply or the undo that is being written. Once this returns, it changes nothing more.
     pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
         loop {
-            let steps = release::cancel(&self.documents.current_state().await?, stack);
+            let steps = release::cancel(&*self.documents.current_state().await?, stack);
             if steps.is_empty() {
                 return Ok(());
             }
@@ -153,7 +153,7 @@ impl Stacks {
 
     /// What the cluster adds to the stack's Compose files.
     pub async fn values(&self, stack: &str) -> Result<crate::settings::Values, StackError> {
-        crate::settings::values(&self.documents.current_state().await?, stack)
+        crate::settings::values(&*self.documents.current_state().await?, stack)
     }
 
     /// The apply that gives the stack's services its stored variables.

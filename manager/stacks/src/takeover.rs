@@ -113,7 +113,7 @@ async fn send(backend: &Backend, stack: &str) -> Result<(), ControlError> {
     for AwaitedStart { stack, key } in
         join_all(due(&state, stack, state.now()).into_iter().map(send)).await.into_iter().flatten()
     {
-        if let Some(step) = started(&control.current_state().await?, &stack, key) {
+        if let Some(step) = started(&*control.current_state().await?, &stack, key) {
             control.transact(vec![step]).await?;
         }
     }

@@ -124,7 +124,7 @@ impl StackAction {
         match self {
             Self::SetVariable { name, value } => set_variable(backend, stack, name, value).await,
             Self::Protect => {
-                let policy = protection::policy(&control.current_state().await?, Some(stack))?.unwrap_or_default();
+                let policy = protection::policy(&*control.current_state().await?, Some(stack))?.unwrap_or_default();
                 protection::set_policy(control, Some(stack), Policy { is_on: true, ..policy }).await
             }
             Self::BackUp => {

@@ -105,7 +105,7 @@ pub async fn answer(
         }
         ("GET", ["distribution", image @ .., "json"])
             if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &control.state())) => {}
-        ("POST", ["build"]) => query = build_query(&query, token, &limit, &control.current_state().await?)?,
+        ("POST", ["build"]) => query = build_query(&query, token, &limit, &*control.current_state().await?)?,
         _ => {
             return Err(forbidden(&format!("{method} {route}: it works with skep apply, and reads services and logs")));
         }

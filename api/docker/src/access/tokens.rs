@@ -59,11 +59,11 @@ async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Re
         Some((Credential::new(backend, state, &[&token.path()], token.expires), token))
     };
     let control = backend.control()?;
-    let found = find(&confirmed_state(&*control).await?);
+    let found = find(&*confirmed_state(&*control).await?);
     let (credential, token) = match found {
         Some(found) => found,
         // Another manager may have just created it.
-        None => find(&control.current_state().await?).ok_or_else(refusal)?,
+        None => find(&*control.current_state().await?).ok_or_else(refusal)?,
     };
     let peer = Peer::token(&token.name).on_connection_of(request.extensions().get());
     request.extensions_mut().insert(peer);

@@ -31,7 +31,7 @@ pub(super) fn routes() -> Router<App> {
 
 /// `GET /skep/follows`: the followed stacks, each with its last commit and what became of it.
 async fn list(app: App) -> Result<Json<Vec<Following>>, ApiError> {
-    Ok(Json(follow::list(&app.control()?.current_state().await?)))
+    Ok(Json(follow::list(&*app.control()?.current_state().await?)))
 }
 
 /// `POST /skep/follows/{stack}`: deploys each new commit of a repository (`skep stack follow`).
@@ -71,7 +71,7 @@ async fn retry(
 
 /// `GET /skep/follows/{stack}/settings`: the names of the stack's variables, and its approved rights.
 async fn show_settings(app: App, Path(stack): Path<String>) -> Result<Json<Settings>, ApiError> {
-    Ok(Json(settings::show(&app.control()?.current_state().await?, &stack)?))
+    Ok(Json(settings::show(&*app.control()?.current_state().await?, &stack)?))
 }
 
 /// `POST /skep/follows/{stack}/settings`: changes the stack's variables and rights.

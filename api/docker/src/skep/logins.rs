@@ -18,7 +18,7 @@ pub(super) fn routes() -> Router<App> {
 
 /// `GET /skep/logins`: the stored logins, without their passwords.
 async fn list(app: App) -> Result<Json<Vec<Login>>, ApiError> {
-    let all = logins::stored(&app.control()?.current_state().await?).logins;
+    let all = logins::stored(&*app.control()?.current_state().await?).logins;
     Ok(Json(all.into_iter().map(|login| Login { password: Default::default(), ..login }).collect()))
 }
 

@@ -23,7 +23,7 @@ pub(super) fn routes() -> Router<App> {
 
 /// `GET /skep/previews/{project}`: the previews of a project, and their settings.
 async fn list(app: App, Path(project): Path<String>) -> Result<Json<Listing>, ApiError> {
-    Ok(Json(previews::list(&app.control()?.current_state().await?, &project)?))
+    Ok(Json(previews::list(&*app.control()?.current_state().await?, &project)?))
 }
 
 /// `POST /skep/previews/{project}`: changes those settings (`skep preview set`).

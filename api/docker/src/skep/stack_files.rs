@@ -142,7 +142,7 @@ impl FromRequestParts<App> for File {
 impl File {
     async fn call(self, operation: FileOperation, body: Body) -> Result<Response, ApiError> {
         let control = self.app.control()?;
-        let (node, call) = inventory::locate(&control.current_state().await?, &self.stack, &self.name, operation)?;
+        let (node, call) = inventory::locate(&*control.current_state().await?, &self.stack, &self.name, operation)?;
         let call = percent::encode(&serde_json::to_string(&call).expect("texts and numbers are JSON"));
         let request = http::Request::post(format!("/skep/stack-files/node?call={call}")).body(body);
         let request = request.map_err(|error| ApiError::bad_request(format!("the path is not valid: {error}")))?;

@@ -38,7 +38,7 @@ struct PointsQuery {
 
 /// `GET /skep/protection/policy`: the policy that is set for `stack`, or without it the cluster's default.
 async fn policy(app: App, Query(query): Query<PolicyQuery>) -> Result<Json<Option<Policy>>, ApiError> {
-    Ok(Json(protection::policy(&app.control()?.current_state().await?, query.stack.as_deref())?))
+    Ok(Json(protection::policy(&*app.control()?.current_state().await?, query.stack.as_deref())?))
 }
 
 /// `POST /skep/protection/policy`: replaces it (`skep stack protect`).
@@ -58,7 +58,7 @@ async fn points(app: App, Query(query): Query<PointsQuery>) -> Result<Json<Backu
 
 /// `GET /skep/protection/stacks/{name}`: what the loss of a node or of all would cost a stack, and its last job.
 async fn show(app: App, Path(stack): Path<String>) -> Result<Json<Exposure>, ApiError> {
-    Ok(Json(protection::exposure(&app.control()?.current_state().await?, &stack)?))
+    Ok(Json(protection::exposure(&*app.control()?.current_state().await?, &stack)?))
 }
 
 /// `POST /skep/protection/stacks/{name}/job`: has the leader make, restore or remove a recovery point.

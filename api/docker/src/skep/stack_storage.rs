@@ -26,7 +26,7 @@ pub(super) fn node_routes() -> Router<Local> {
 
 /// `GET /skep/stacks/{name}/storage`: the volumes, folders and paths of a stack, also of a removed one.
 async fn list(app: App, Path(stack): Path<String>) -> Result<Json<Vec<inventory::Listed>>, ApiError> {
-    Ok(Json(inventory::list(&app.control()?.current_state().await?, &stack)?))
+    Ok(Json(inventory::list(&*app.control()?.current_state().await?, &stack)?))
 }
 
 #[derive(Deserialize)]

@@ -87,7 +87,7 @@ pub async fn follow(control: &dyn ControlPlane, stack: &str, request: FollowRequ
     settings::change(control, stack, &request.settings).await?;
     let follow = change(control, (stack, NAME), next).await?;
     Ok(Followed {
-        following: shown(&control.current_state().await?, stack, &follow),
+        following: shown(&*control.current_state().await?, stack, &follow),
         hook_secret: follow.hook_secret.0,
     })
 }

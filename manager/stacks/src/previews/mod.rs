@@ -91,7 +91,7 @@ pub async fn open(control: &dyn Documents, stack: &str) -> Result<Vec<String>, S
 ///
 /// # Errors
 /// Those of the store.
-pub async fn end(control: &dyn ControlPlane, stack: &str) -> Result<bool, StackError> {
+pub async fn end(control: &dyn Documents, stack: &str) -> Result<bool, StackError> {
     let is_preview = control.current_state().await?.preview(stack)?.is_some();
     if is_preview {
         update(control, stack, |preview| preview.is_ending = true).await?;

@@ -1,6 +1,7 @@
 //! Removes all that a preview has. It runs the steps of every [removal](crate::removal), and also takes what outlives
 //! other stacks: closed paths, recovery points and the stack's documents.
 
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
@@ -43,7 +44,7 @@ pub(super) async fn attempt(backend: &Backend, project: &str, stack: &str) -> Re
     for name in preview.copied {
         let kind = StorageKind::Volume(name.clone());
         let copy = Storage { name, kind, origin: Origin::Containers, mounts: [].into(), is_replaced: false };
-        inventory::delete(control, backend, &control.current_state().await?, &copy).await?;
+        inventory::delete(control, backend, &*control.current_state().await?, &copy).await?;
     }
     let kinds = [Kind::Follow, Kind::Release, Kind::ReleasePart, Kind::Points, Kind::Stack];
     remove_documents(control, stack, &kinds).await?;

@@ -62,7 +62,7 @@ impl Run {
 
     /// Returns when their services are removed. Their tasks may still run.
     pub async fn stop_pods(&self) -> Result<(), StackError> {
-        let present = services(&self.control.current_state().await?, &self.stack);
+        let present = services(&*self.control.current_state().await?, &self.stack);
         let images = images_of(present.iter().map(|service| &service.spec).filter(|spec| spec.is_of_kubectl()));
         self.update(|points| {
             let first = || Interruption { is_stopped: true, images: images.clone() };

@@ -22,7 +22,7 @@ impl Run {
         let mut nodes = job.nodes.clone();
         if job.stage < Stage::Replacing {
             let snapshot = format!("preview-{:.12}", Digest::of(self.stack.as_bytes()).hex());
-            let Parts { parts, notes } = parts(&self.control.current_state().await?, from, &self.stack, &snapshot)?;
+            let Parts { parts, notes } = parts(&*self.control.current_state().await?, from, &self.stack, &snapshot)?;
             nodes = parts.iter().map(|(part, node)| (part.record.clone(), node.to_string())).collect();
             // An earlier leader may have begun.
             self.work()?.cancel_parts(&self.stack).await?;

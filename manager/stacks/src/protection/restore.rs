@@ -353,7 +353,7 @@ impl Run {
         let answer = self.stacks()?.apply_now(self.check(request).await?).await?;
         refuse(answer.refusals.into_iter())?;
         let Some(number) = answer.accepted.and_then(|accepted| accepted.apply) else { return Ok(()) };
-        let progress = release::progress(&self.control.current_state().await?, &self.stack, Some(number));
+        let progress = release::progress(&*self.control.current_state().await?, &self.stack, Some(number));
         match progress.filter(|progress| !progress.failures.is_empty()) {
             Some(progress) => Err(failed(progress.failures.join("; "))),
             None => Ok(()),
