@@ -141,7 +141,9 @@ mod tests {
             let options = Options { stack: Some("demo".into()), env_files: Some(Vec::new()), ..Options::default() };
             // Some samples need further files or variables.
             let Ok(stack) = skep_manifest::read(&[input], &options, &Isolated) else { continue };
-            let request = Request::of(&stack, "test".into(), None);
+            let mut request = Request::of(&stack, "test".into(), None);
+            // The Docker API takes them from a header, which is no part of the JSON.
+            request.credentials.clear();
             for spec in request.wanted.services.values() {
                 assert_eq!(service(spec, &request), ServiceSpec::from_json(spec.to_json()), "{}", path.display());
                 compared += 1;
