@@ -2,6 +2,7 @@
 
 mod api;
 pub mod config;
+mod duties;
 mod encryption;
 pub mod gateway;
 mod memory;
@@ -29,9 +30,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use config::{Config, Flags};
+use duties::DutyParts;
 use node::NodeServices;
 use rustix::fs::FlockOperation;
-use skep_backend::Swarm;
 use skep_dashboard::{Dashboard, Services};
 use skep_docker::{self as docker, Host, HttpEngines};
 use skep_io::task::{boxed, erase};
@@ -50,6 +51,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
+use skep_control::Swarm;
 use skep_kubernetes as kubernetes;
 
 /// How long open API requests may take when the daemon stops.
@@ -70,7 +72,9 @@ fn log() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> std::i
 /// When the daemon cannot start.
 pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
     memory::configure();
-    let (remove, validate, xfs_size) = (flags.remove, flags.validate, flags.volumes_on_xfs);
+    let remove = flags.remove;
+    let validate = flags.validate;
+    let xfs_size = flags.volumes_on_xfs;
     let config = Config::load(flags)?;
     let filter = EnvFilter::try_new(&config.log).with_context(|| format!("--log {}", config.log))?;
     if validate {
@@ -98,7 +102,7 @@ pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
 
 #[boxed(?Send)]
 async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
-    let _lock = lock(&config)?;
+    lock_until_exit(&config)?;
     xfs::mount(&config.root)?;
     let early = api::Early::open(&config.api).await?;
     config.notes.iter().for_each(|note| tracing::info!("{note}"));
@@ -120,7 +124,8 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         author: None,
     };
     services.image_pins.0.set(backend.clone()).ok().context("the daemon has one backend")?;
-    let (notifying, of_tokens) = (backend.clone(), backend.clone());
+    let notifying = backend.clone();
+    let of_tokens = backend.clone();
     let docker = docker::router(backend.clone(), host(commit));
     let dashboard = dashboard(backend.clone());
     let router = skep_dashboard::api(dashboard.clone())
@@ -129,7 +134,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let router = api::timed(router, backend.requests.clone());
     let stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    servers.spawn(erase(serve_kubernetes(&config, commit, backend, (swarm.clone(), services.clone()), stop.clone())));
+    servers.spawn(erase(serve_kubernetes(&config, commit, backend, swarm.clone(), services.clone(), stop.clone())));
     let engine = (services.engine.clone(), stop.clone());
     servers.spawn(erase(async move {
         engine.0.run(engine.1).await;
@@ -152,14 +157,10 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     }));
     let repositories =
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
-    let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
-    let takeovers = skep_stack::finish_takeovers(of_tokens.clone(), stop.clone());
-    let (objects, scratch) = (Arc::new(skep_kubernetes::Recovery), config.root.join("recovery"));
-    let protection = skep_stack::protection::Keeper::new(of_tokens.clone(), objects, scratch).run(stop.clone());
-    servers.spawn(erase(async move {
-        tokio::join!(following, takeovers, protection);
-        Ok(())
-    }));
+    let scratch = config.root.join("recovery");
+    skep_stack::protection::clear_scratch(&scratch).await;
+    let parts = DutyParts { backend: of_tokens.clone(), deployer: Arc::new(repositories), scratch, stop: stop.clone() };
+    services.duties.0.set(parts).ok().context("the daemon starts once")?;
     let watched = swarm.clone();
     let removal_stop = stop.clone();
     servers.spawn(erase(async move {
@@ -215,7 +216,8 @@ fn serve_kubernetes(
     config: &Config,
     commit: &str,
     backend: Backend,
-    (swarm, services): (Arc<NodeSwarm>, Arc<NodeServices>),
+    swarm: Arc<NodeSwarm>,
+    services: Arc<NodeServices>,
     stop: CancellationToken,
 ) -> impl Future<Output = std::io::Result<()>> + use<> {
     let api = kubernetes::Api::new(backend, env!("CARGO_PKG_VERSION"), commit);
@@ -235,6 +237,12 @@ fn serve_kubernetes(
         api.run(settings, stop).await;
         Ok(())
     }
+}
+
+/// Takes the lock, and leaves its release to the kernel. Tasks and threads keep databases open after the function that
+/// started them has returned, some until the process ends.
+fn lock_until_exit(config: &Config) -> anyhow::Result<()> {
+    lock(config).map(std::mem::forget)
 }
 
 /// Creates the daemon's directories and takes the lock: two daemons on one root would destroy each other's containers.

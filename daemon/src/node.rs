@@ -60,6 +60,7 @@ pub struct NodeServices {
     pub engine: Arc<NodeEngine>,
     pub copies: NodeCopies,
     pub image_pins: Arc<crate::stacks::ImagePins>,
+    pub duties: Arc<crate::duties::StackDuties>,
     /// Distinguishes this run of the daemon from that of a copy of the node.
     pub instance: u64,
 }
@@ -120,6 +121,7 @@ impl NodeServices {
             managers,
             engine,
             image_pins: Arc::default(),
+            duties: Arc::default(),
             instance: rand::random(),
         })
     }
@@ -158,7 +160,8 @@ impl NodeServices {
         let capacity = self.config.capacity;
         let pick = |configured: i64, whole: i64| if configured > 0 { configured } else { whole };
         let uname = rustix::system::uname();
-        let (volumes, local_volumes) = (self.pinned_volumes(), self.local_volumes());
+        let volumes = self.pinned_volumes();
+        let local_volumes = self.local_volumes();
         NodeDescription {
             hostname: self.config.node_name.clone(),
             platform: Platform { architecture: uname.machine().to_string_lossy().into_owned(), os: "linux".into() },
@@ -308,7 +311,7 @@ pub fn machine() -> Machine {
 
 /// Warnings about protections that this node lacks.
 fn warnings() -> Vec<String> {
-    let unconfined = apparmor::is_enabled().then(|| apparmor::load().err()).flatten();
+    let unconfined = if apparmor::is_enabled() { apparmor::load().err() } else { None };
     let text = |error| {
         format!(
             "WARNING: containers cannot start without their AppArmor profile: {error}; install apparmor_parser (package apparmor)"

@@ -39,8 +39,9 @@ use crate::node::NodeServices;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// Between HTTP/2 pings, and for their answers.
-const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(10));
+/// Between HTTP/2 pings.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections of other nodes. One that is refused asks a manager.
 const CONNECTIONS: usize = 256;
 
@@ -69,14 +70,18 @@ pub struct WireGuardLink(pub Arc<ClusterNetwork>);
 impl Tunnel for WireGuardLink {
     async fn dial(&self, index: u16) -> io::Result<Box<dyn Stream>> {
         let layer = self.0.layer();
-        let node = node_addresses(layer.infra(), index).filter(|_| layer.tunnel_address().is_some());
-        TcpDialer.dial((node.ok_or(io::ErrorKind::NetworkDown)?.wireguard, PEERS_PORT).into()).await
+        let node = node_addresses(layer.infra(), index).ok_or(io::ErrorKind::NetworkDown)?;
+        if layer.tunnel_address().is_none() {
+            return Err(io::ErrorKind::NetworkDown.into());
+        }
+        TcpDialer.dial((node.wireguard, PEERS_PORT).into()).await
     }
 }
 
 /// Serves this node's images and volumes until `stop`, and passes connections for its manager to `inlet`.
 pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, inlet: Inlet, stop: CancellationToken) {
-    let (images, tls) = (services.images().clone(), TlsAcceptor::from(live.server_config()));
+    let images = services.images().clone();
+    let tls = TlsAcceptor::from(live.server_config());
     let connections = TaskTracker::new();
     while !stop.is_cancelled() {
         let address = address(services.network.layer());
@@ -93,7 +98,7 @@ pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, inlet: Inlet
                 }
             };
             tokio::select! {
-                () = accept(&listener, (&tls, &inlet), &services, &connections, &stop) => {}
+                () = accept(&listener, &tls, &inlet, &services, &connections, &stop) => {}
                 () = moved => {}
                 () = stop.cancelled() => {}
             }
@@ -114,7 +119,8 @@ fn address(network: &NodeNetwork) -> Option<SocketAddr> {
 
 async fn accept(
     listener: &TcpListener,
-    (tls, inlet): (&TlsAcceptor, &Inlet),
+    tls: &TlsAcceptor,
+    inlet: &Inlet,
     services: &Arc<NodeServices>,
     connections: &TaskTracker,
     stop: &CancellationToken,
@@ -127,7 +133,10 @@ async fn accept(
             continue;
         };
         let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
-        let (tls, inlet, services, stop) = (tls.clone(), inlet.clone(), Arc::clone(services), stop.clone());
+        let tls = tls.clone();
+        let inlet = inlet.clone();
+        let services = Arc::clone(services);
+        let stop = stop.clone();
         connections.spawn(async move {
             let _slot = slot;
             let ended = stop.run_until_cancelled(connection(stream, &tls, &inlet, &services)).await;
@@ -162,6 +171,6 @@ async fn connection(
         .add_service(TransfersServer::new(volumes::server::Service { copies: services.copies.clone(), caller }));
     let service = TowerToHyperService::new(routes.prepare());
     let mut http = http2::Builder::new(TokioExecutor::new());
-    http.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE.0).keep_alive_timeout(KEEPALIVE.1);
+    http.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     http.serve_connection(TokioIo::new(stream), service).await.map_err(|error| error.to_string())
 }

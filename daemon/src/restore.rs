@@ -18,7 +18,7 @@ use super::node::now;
 use super::swarm::addresses;
 use super::swarm::saved::SavedMembership;
 
-pub struct Target {
+pub struct RestoreTarget {
     pub root: PathBuf,
     /// Address at which other nodes will reach the manager.
     pub advertise: SocketAddr,
@@ -84,14 +84,15 @@ impl StateRepository {
 ///
 /// # Errors
 /// When the backup is damaged, or the root belongs to a node already.
-pub async fn run(state: &[u8], target: Target) -> anyhow::Result<String> {
-    let Target { root, advertise } = target;
+pub async fn run(state: &[u8], target: RestoreTarget) -> anyhow::Result<String> {
+    let RestoreTarget { root, advertise } = target;
     let backup = Backup::read(state).context("the backup's state cannot be read")?;
     for used in ["raft", "ca/node.pem", "state/swarm.json"] {
         anyhow::ensure!(!root.join(used).exists(), "{} belongs to a node already: choose another root", root.display());
     }
     std::fs::create_dir_all(root.join("state")).with_context(|| format!("creating {}", root.display()))?;
-    let (cluster, at) = (backup.cluster(), now());
+    let cluster = backup.cluster();
+    let at = now();
     let credentials = ca::manager_credentials(cluster, None, at, &mut rand::make_rng::<rand::rngs::StdRng>())?;
     let identity = credentials.identity;
     let unlock = cluster.unlock.as_ref().and_then(|unlock| unlock.key.parse().ok());

@@ -119,7 +119,10 @@ fn membership(config: &Config) -> ManagerMembership {
 
 /// The entries that make this node, which has a record, the only manager.
 fn entries(state: &State, config: &Config) -> Result<(Vec<Vec<Change>>, Vec<Dropped>), ManagerError> {
-    let own = state.nodes().get(config.node).filter(|_| state.cluster().is_some());
+    if state.cluster().is_none() {
+        return Err(ManagerError::NoState);
+    }
+    let own = state.nodes().get(config.node);
     let mut own = (**own.ok_or(ManagerError::NoState)?).clone();
     own.manager = Some(membership(config));
     own.spec.role = NodeRole::Manager;
@@ -142,7 +145,9 @@ fn silence_workers(state: &State) -> Vec<Vec<Change>> {
 
 /// Adds the mark of a restore, in place of that of an earlier one.
 fn mark(state: &State, config: &Config) -> Vec<Vec<Change>> {
-    let (id, path, content) = (DocumentId(config.node.0), restored_path(), ApiSetting {}.content());
+    let id = DocumentId(config.node.0);
+    let path = restored_path();
+    let content = ApiSetting {}.content();
     let earlier = state.restore_mark().map(|earlier| Change::delete(&**earlier));
     let new = Change::create(&Document { id, meta: Meta::default(), path, content });
     earlier.into_iter().chain([new]).map(|change| vec![change]).collect()
@@ -185,9 +190,9 @@ async fn write(
             return Err(ManagerError::NewCluster(refusal.to_string()));
         }
     }
-    let me = (config.raft_id, Peer { address: config.advertise.to_string(), node_id: config.node.to_string() });
+    let me = Peer { address: config.advertise.to_string(), node_id: config.node.to_string() };
     let cluster = config.cluster.0.to_be_bytes();
-    let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, me).await;
+    let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, config.raft_id, me).await;
     written.map_err(|source| ManagerError::Directory { dir: config.dir.clone(), source })
 }
 
@@ -240,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_later_history_is_above_an_earlier_one_whichever_backup_it_continues() {
-        let (noon, second) = (Timestamp(1_800_000_000_000), std::time::Duration::from_secs(1));
+        let noon = Timestamp(1_800_000_000_000);
+        let second = std::time::Duration::from_secs(1);
         assert!(first_index(7, noon.after(second)) > first_index(9_000_000, noon) + 1_000_000);
         let restored = first_index(7, noon);
         assert!(first_index(restored, Timestamp(0)) > restored + 1_000_000, "also with a clock that is behind");

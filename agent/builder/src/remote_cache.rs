@@ -78,7 +78,8 @@ impl Build<'_> {
     pub(super) async fn imported(&self, state: &State, keys: &[String]) -> Option<Made> {
         for source in self.sources.get_or_init(|| self.open_sources()).await {
             let Some(at) = keys.iter().find_map(|key| source.by_key.get(key).copied()) else { continue };
-            let (layer, known) = (&source.image.layers[at], &source.layers[at]);
+            let layer = &source.image.layers[at];
+            let known = &source.layers[at];
             match self.fetch_layer(state, source, layer).await {
                 Ok(()) => return Some(Made::imported(layer.clone(), known.clone())),
                 // The step runs then.
@@ -178,10 +179,14 @@ impl Build<'_> {
 pub fn image(built: &[Built], is_max: bool) -> Result<Built, BuildError> {
     let states = built.iter().map(result::state_of).collect::<Result<Vec<_>, _>>()?;
     let first = states.first().ok_or_else(|| super::errors::invalid("no result to export"))?;
-    let others = states.iter().flat_map(|state| &state.stages).filter(|_| is_max);
+    let mut stages: Vec<_> = states.iter().collect();
+    if is_max {
+        stages.extend(states.iter().flat_map(|state| &state.stages));
+    }
     let mut draft = Draft::scratch(first.draft.platform.clone());
-    let (mut known, mut keys) = (BTreeSet::new(), Vec::new());
-    for stage in states.iter().chain(others) {
+    let mut known = BTreeSet::new();
+    let mut keys = Vec::new();
+    for stage in stages {
         for (layer, found_by) in stage.draft.layers.iter().zip(&stage.keys) {
             if !found_by.keys.is_empty() && known.insert(found_by.keys.clone()) {
                 draft.layers.push(layer.clone());
@@ -192,6 +197,7 @@ pub fn image(built: &[Built], is_max: bool) -> Result<Built, BuildError> {
     draft.cache = Some(entry(&keys));
     // `stages` keeps the layers of all of them.
     let mut state = State::clone(first);
-    (state.draft, state.stages) = (draft, states);
+    state.draft = draft;
+    state.stages = states;
     Ok(result::built(state))
 }

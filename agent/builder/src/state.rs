@@ -71,7 +71,8 @@ pub struct State {
 impl State {
     /// Begins with an image.
     pub fn new(draft: Draft, hold: Hold) -> Self {
-        let (mut env, mut image_env) = (Variables::default(), HashMap::new());
+        let mut env = Variables::default();
+        let mut image_env = HashMap::new();
         for (at, (name, value)) in
             draft.config.env.iter().enumerate().filter_map(|(at, entry)| Some((at, entry.split_once('=')?)))
         {
@@ -114,7 +115,7 @@ impl State {
 
     /// Adds an entry to the history, with the draft's time. A layer is that on top.
     pub fn record(&mut self, text: &str, has_layer: bool) {
-        let layer = self.draft.layers.last().filter(|_| has_layer).map(|layer| layer.diff_id);
+        let layer = if has_layer { self.draft.layers.last().map(|layer| layer.diff_id) } else { None };
         self.lineage = Fingerprint::of("history", &(&self.lineage, text, layer, self.draft.created.0)).finish();
         self.size += text.len() + ENTRY_SIZE;
         self.draft.record(text, has_layer);
@@ -127,7 +128,8 @@ impl State {
     /// Sets a variable of the image.
     fn set_env(&mut self, name: &str, value: &str) {
         self.env.set(name, value);
-        let (entry, env) = (format!("{name}={value}"), &mut self.draft.config.env);
+        let entry = format!("{name}={value}");
+        let env = &mut self.draft.config.env;
         let at = *self.image_env.entry(name.to_owned()).or_insert(env.len());
         match env.get_mut(at) {
             Some(known) => *known = entry,

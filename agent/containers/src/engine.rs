@@ -11,15 +11,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use ipnet::IpNet;
-use skep_backend::BoxDuplex;
 use skep_backend::build::Builder;
-use skep_backend::control::Reference;
 use skep_backend::engine::{
     AttachStreams, Attached, Created, Distribution, Engine, EngineError, EngineInfo, FileAnswer, ImageDocument,
     LogBatches, NewVolume, TerminalSize, WaitCondition, WaitHandle,
 };
 use skep_backend::events::EventFeed;
 use skep_backend::image_transfer::{Archive, RemoteArchive, SharedManifest};
+use skep_backend::{BoxDuplex, Reference};
 use skep_engine::images::{Import, Origin, PeerImage, SharedImage};
 use skep_proto::model::ContainerId;
 use skep_proto::model::Network;
@@ -30,7 +29,7 @@ use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint,
     PullProgress, Volume,
 };
-use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
+use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
@@ -276,7 +275,7 @@ impl Engine for NodeEngine {
         self.write_files(reference, path, archive, options).await
     }
 
-    async fn changes(&self, reference: &Reference) -> Result<Vec<Change>, EngineError> {
+    async fn changes(&self, reference: &Reference) -> Result<Vec<FileChange>, EngineError> {
         self.runner.containers.changes(self.find(reference)?).await.map_err(errors::container)
     }
 
@@ -340,7 +339,8 @@ impl Engine for NodeEngine {
         let SharedImage { documents: PeerImage { manifest, index, .. }, origin } = found;
         let Origin { tagged_at, is_local, platform } = origin;
         let platform = platform.map(|platform| platform.to_string()).unwrap_or_default();
-        let (manifest, index) = (manifest.into(), index.map(|digest| digest.to_string()));
+        let manifest = manifest.into();
+        let index = index.map(|digest| digest.to_string());
         Ok(SharedManifest { manifest, index, tagged_at, is_local, platform })
     }
 
@@ -532,7 +532,8 @@ impl Engine for NodeEngine {
     }
 
     async fn remove_link(&self, reference: &Reference, alias: &str) -> Result<(), EngineError> {
-        let (id, alias) = (self.find(reference)?, alias.to_owned());
+        let id = self.find(reference)?;
+        let alias = alias.to_owned();
         self.change(id, |this| async move { this.remove_link(id, &alias).await }).await
     }
 

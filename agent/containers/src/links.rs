@@ -67,7 +67,7 @@ impl NodeEngine {
                 let _lock = self.runner.lock(Owner::of(&container.config)).await;
                 let Ok(target) = self.target_of(&container.config, link).await else { continue };
                 let after: Vec<String> = target.hosts().collect();
-                rewrite(&container, (&link.alias, &target.hostname), &after).await;
+                rewrite(&container, &link.alias, &target.hostname, &after).await;
             }
         }
     }
@@ -82,9 +82,12 @@ impl NodeEngine {
             return Err(EngineError::NoSuchContainer(format!("{}/{alias}", container.config.name)));
         }
         self.runner.containers.set_links(id, left).map_err(errors::container)?;
-        for link in gone.iter().filter(|_| is_live(container.state.status)) {
+        if !is_live(container.state.status) {
+            return Ok(());
+        }
+        for link in &gone {
             if let Ok(target) = self.runner.containers.inspect(link.container) {
-                rewrite(&container, (alias, &target.process.hostname), &[]).await;
+                rewrite(&container, alias, &target.process.hostname, &[]).await;
             }
         }
         Ok(())
@@ -92,15 +95,15 @@ impl NodeEngine {
 }
 
 /// Replaces the lines of a link. The file is written in place, because it is mounted in the container.
-async fn rewrite(container: &Container, link: (&str, &str), after: &[String]) {
+async fn rewrite(container: &Container, alias: &str, hostname: &str, after: &[String]) {
     let path = &container.etc.hosts;
     let written = async {
         let text = tokio::fs::read_to_string(path).await?;
-        let changed = relink(&text, link, after);
+        let changed = relink(&text, alias, hostname, after);
         if changed == text { Ok(()) } else { tokio::fs::write(path, changed).await }
     };
     if let Err(error) = written.await {
-        tracing::warn!(container.id = %container.config.id, link = link.0, %error,
+        tracing::warn!(container.id = %container.config.id, link = alias, %error,
             "a container's /etc/hosts still has the old address of a linked container");
     }
 }
@@ -168,7 +171,8 @@ mod tests {
     fn inspection_shows_current_names_in_both_directions() {
         let mut web = container(config(NetworkMode::Bridge), skep_proto::model::engine::ContainerStatus::Exited);
         let mut app = web.clone();
-        (app.config.id, app.config.name) = (ContainerId([1; 32]), "app".into());
+        app.config.id = ContainerId([1; 32]);
+        app.config.name = "app".into();
         app.config.links = vec![ContainerLink { container: web.config.id, name: "former".into(), alias: "db".into() }];
         let all = [web.clone(), app.clone()];
         show(&mut web, &all);

@@ -22,7 +22,7 @@ impl NodeEngine {
         for SentFiles { parts, original, .. } in all {
             for part in &parts {
                 let Ok(sent) = self.runner.images.sent_listing(&part.image).await else { continue };
-                let root = PathBuf::from_iter(Path::new(&original).join(&part.at).components());
+                let root: PathBuf = Path::new(&original).join(&part.at).components().collect();
                 let nested = parts.iter().map(|other| Path::new(&original).join(&other.at)).collect();
                 let original = Original { root, path: part.path.clone(), nested };
                 if let Ok(Ok(Some(file))) = skep_io::task::spawn_blocking(move || original.edited(&sent)).await {
@@ -71,7 +71,8 @@ impl Original {
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(self.place(&folder))? {
                 let entry = entry?;
-                let (name, kind) = (join(&folder, entry.file_name().as_bytes()), entry.file_type()?);
+                let name = join(&folder, entry.file_name().as_bytes());
+                let kind = entry.file_type()?;
                 // Editors leave backups and swap files.
                 let is_left_out = entry.file_name().as_bytes() == GIT
                     || name.ends_with(b"~")

@@ -54,7 +54,9 @@ async fn main() {
 }
 
 async fn mesh(encrypted: bool) {
-    let (rounds, seconds, requests) = (number("ROUNDS", 5), number("SECONDS", 3), number("REQUESTS", 300));
+    let rounds = number("ROUNDS", 5);
+    let seconds = number("SECONDS", 3);
+    let requests = number("REQUESTS", 300);
     let mut w = World::new(2);
     w.mesh(encrypted);
     let network = w.network(1);
@@ -84,7 +86,8 @@ async fn mesh(encrypted: bool) {
         let nodes = w.nodes.iter().map(|node| node.netns.file_name().unwrap().to_str().unwrap());
         wire::limit(&hub, nodes.chain(bare.names()), mbit);
     }
-    let (own, other) = (w.nodes[0].address, w.nodes[1].address);
+    let own = w.nodes[0].address;
+    let other = w.nodes[1].address;
     for streams in [1, 4] {
         let ways = [(&task.netns, own), (&task.netns, other), (&bare.task, bare.own), (&bare.task, bare.other)];
         let mut rates = [const { Vec::new() }; 4];
@@ -127,7 +130,8 @@ fn asked(hub: &Path, what: &str, node: IpAddr, client: &str, requests: u32) {
     let right = tcp.iter().filter(|(_, seen)| *seen == wanted).count();
     let mut times: Vec<f64> = tcp.iter().map(|(taken, _)| micros(*taken)).collect();
     let to = SocketAddr::new(node, DATAGRAMS).to_string();
-    let udp = (0..requests).filter(|_| ask_udp(hub, &to).is_ok_and(|seen| seen == wanted)).count();
+    let answers = (0..requests).map(|_| ask_udp(hub, &to));
+    let udp = answers.flatten().filter(|seen| *seen == wanted).count();
     println!(
         "{what}, {}: connect {:.0} us; the client's address seen by {right} of {requests} TCP, {udp} of {requests} UDP",
         if node.is_ipv4() { "IPv4" } else { "IPv6" },

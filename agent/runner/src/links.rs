@@ -42,8 +42,10 @@ impl Linked {
         let mut all: Vec<String> =
             ports.first().map(|first| format!("{prefix}_PORT={}", url(*first))).into_iter().collect();
         for range in ranges(&ports) {
-            let (first, last) = (range[0], range[range.len() - 1]);
-            let (key, protocol) = (key(first), word(first.0));
+            let first = range[0];
+            let last = range[range.len() - 1];
+            let key = key(first);
+            let protocol = word(first.0);
             all.extend([
                 format!("{key}_START={}", url(first)),
                 format!("{key}_ADDR={address}"),
@@ -84,7 +86,7 @@ fn ranges(ports: &[(Protocol, u16)]) -> impl Iterator<Item = &[(Protocol, u16)]>
 }
 
 /// `/etc/hosts` after the addresses of a linked container changed. Without any, its lines are removed.
-pub fn relink(text: &str, (alias, hostname): (&str, &str), after: &[String]) -> String {
+pub fn relink(text: &str, alias: &str, hostname: &str, after: &[String]) -> String {
     let is_link = |line: &str| {
         let mut names = line.split_whitespace().skip(1);
         names.next() == Some(alias) && names.next() == Some(hostname)
@@ -146,8 +148,9 @@ mod tests {
         assert_eq!(moved.hosts().collect::<Vec<_>>(), ["172.17.0.2 my-db 0123456789ab db"]);
         moved.addresses = vec!["172.17.0.9".parse().unwrap()];
         let after: Vec<String> = moved.hosts().collect();
-        let link = ("my-db", "0123456789ab");
-        assert_eq!(relink(text, link, &after), text.replace("172.17.0.2", "172.17.0.9"));
-        assert_eq!(relink(text, link, &[]), text.replace("172.17.0.2\tmy-db 0123456789ab db\n", ""));
+        let alias = "my-db";
+        let hostname = "0123456789ab";
+        assert_eq!(relink(text, alias, hostname, &after), text.replace("172.17.0.2", "172.17.0.9"));
+        assert_eq!(relink(text, alias, hostname, &[]), text.replace("172.17.0.2\tmy-db 0123456789ab db\n", ""));
     }
 }

@@ -52,7 +52,15 @@ const STABLE: Duration = Duration::from_secs(10);
 /// Limit of simultaneous streams to managers. Further requests are refused.
 const MAX_STREAMS: usize = 512;
 /// Bounds of the heartbeat period that a manager can set.
-const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
+const MIN_HEARTBEAT: Duration = Duration::from_millis(100);
+const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// A manager that has accepted a session.
+struct FoundManager {
+    manager: SocketAddr,
+    link: Link,
+    welcome: Welcome,
+}
 
 /// The state of the session, for other parts of the daemon.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -151,7 +159,7 @@ impl Session {
 
     /// Finds a manager, and serves its session until it ends.
     async fn try_next(&mut self) {
-        let (manager, link, welcome) = self.find().await;
+        let FoundManager { manager, link, welcome } = self.find().await;
         info!(%manager, session = welcome.session, "session opened");
         self.dismissal = None;
         let began = Instant::now();
@@ -162,7 +170,7 @@ impl Session {
         self.after(manager, &ended);
     }
 
-    async fn find(&mut self) -> (SocketAddr, Link, Welcome) {
+    async fn find(&mut self) -> FoundManager {
         let mut dialling = Dialling::default();
         // Nodes that were not known as managers. Their failure says nothing about those.
         let mut candidates = BTreeSet::new();
@@ -186,7 +194,7 @@ impl Session {
             let opening =
                 async { tokio::time::timeout(OPENING, self.open(connected?)).await.unwrap_or(Err(Ended::Silent)) };
             match opening.await {
-                Ok((link, welcome)) => return (manager, link, welcome),
+                Ok((link, welcome)) => return FoundManager { manager, link, welcome },
                 Err(Ended::Transport(_) | Ended::Silent) if candidates.remove(&manager) => {}
                 Err(ended) => {
                     self.after(manager, &ended);
@@ -225,7 +233,8 @@ impl Session {
 
     async fn open(&mut self, connection: Connection) -> Result<(Link, Welcome), Ended> {
         let description = self.deps.description.borrow_and_update().clone();
-        let (last_index, positions) = (self.deps.desired.resume_index(), self.deps.desired.positions());
+        let last_index = self.deps.desired.resume_index();
+        let positions = self.deps.desired.positions();
         let hello = Hello { description, last_index, instance: self.deps.instance, positions };
         let mut link = connection(hello).await?;
         match link.from_manager.next().await {
@@ -262,7 +271,8 @@ impl Session {
         let Link { to_manager, from_manager } = link;
         let mut from_manager = from_manager.ready_chunks(BATCH);
         let mut in_network = self.deps.desired.in_network();
-        let (mut in_gateway, mut usage) = (self.deps.desired.in_gateway(), self.deps.desired.usage());
+        let mut in_gateway = self.deps.desired.in_gateway();
+        let mut usage = self.deps.desired.usage();
         let mut sets = PendingSets::default();
         loop {
             let (revision, busy) = in_gateway.borrow_and_update().clone();
@@ -343,7 +353,10 @@ impl Session {
     /// Applies assignments, unless the node is leaving the cluster.
     async fn assign(&self, sets: Vec<Assignments>, pending: &mut PendingSets) -> Result<(), ApplyError> {
         pending.count += sets.len() as u64;
-        let Some(last) = sets.last().filter(|_| !*self.deps.leaving.borrow()) else { return Ok(()) };
+        let Some(last) = sets.last() else { return Ok(()) };
+        if *self.deps.leaving.borrow() {
+            return Ok(());
+        }
         debug!(index = last.index, messages = sets.len(), "assignments");
         let revision = self.deps.desired.apply_all(sets).await?;
         pending.waiting.push_back((revision, pending.count));
@@ -366,7 +379,8 @@ impl Session {
             warn!(manager = %open.manager, limit = MAX_STREAMS, "a stream is refused: too many are open");
             return;
         }
-        let (transport, service) = (Arc::clone(&self.deps.transport), Arc::clone(&self.deps.streams));
+        let transport = Arc::clone(&self.deps.transport);
+        let service = Arc::clone(&self.deps.streams);
         self.streams.spawn(streams::serve(transport, service, open));
     }
 }
@@ -378,7 +392,7 @@ async fn send_heartbeats(
     clock: Clock,
 ) -> Result<!, Ended> {
     loop {
-        let period = (*periods.borrow_and_update()).clamp(HEARTBEAT.0, HEARTBEAT.1);
+        let period = (*periods.borrow_and_update()).clamp(MIN_HEARTBEAT, MAX_HEARTBEAT);
         send(&to_manager, AgentMessage::Heartbeat { at: clock() }).await?;
         tokio::select! {
             () = tokio::time::sleep(period) => {}

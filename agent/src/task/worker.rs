@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::ports;
-use super::step::{self, Goal, Outcome, Ports, Situation, Step};
+use super::step::{self, Goal, Outcome, Ports, Situation, TaskStep};
 use crate::executor::Running;
 use crate::executor::{Containers, Executor, ExecutorError, Exit, Seen, TaskUnit, Writer};
 use crate::reports::Reports;
@@ -67,11 +67,18 @@ impl Default for Retry {
     }
 }
 
+struct RetryTimes {
+    /// Before the next attempt.
+    pause: Duration,
+    /// Since the first failure.
+    failing: Duration,
+}
+
 impl Retry {
-    /// Counts a failure. Returns the pause before the next attempt, and the time since the first failure.
-    fn failed(&mut self) -> (Duration, Duration) {
+    /// Counts a failure.
+    fn failed(&mut self) -> RetryTimes {
         let since = *self.since.get_or_insert_with(Instant::now);
-        (self.backoff.next_pause(), since.elapsed())
+        RetryTimes { pause: self.backoff.next_pause(), failing: since.elapsed() }
     }
 }
 
@@ -119,22 +126,22 @@ impl Worker {
             let step = step::step(&self.situation);
             debug!(task.id = %self.unit.task.id, ?step, "next step");
             match step {
-                Step::Report(outcome) => self.report(outcome).await,
-                Step::Prepare => self.prepare().await,
-                Step::Create => self.create().await,
-                Step::Start => self.start().await,
-                Step::Restart(cause) => self.restart(cause).await,
-                Step::Recycle => self.recycle().await,
-                Step::Wait => self.wait().await,
-                Step::Probe => self.probe().await,
-                Step::Stop => self.stop().await,
-                Step::Release => self.release().await,
-                Step::Remove => {
+                TaskStep::Report(outcome) => self.report(outcome).await,
+                TaskStep::Prepare => self.prepare().await,
+                TaskStep::Create => self.create().await,
+                TaskStep::Start => self.start().await,
+                TaskStep::Restart(cause) => self.restart(cause).await,
+                TaskStep::Recycle => self.recycle().await,
+                TaskStep::Wait => self.wait().await,
+                TaskStep::Probe => self.probe().await,
+                TaskStep::Stop => self.stop().await,
+                TaskStep::Release => self.release().await,
+                TaskStep::Remove => {
                     if self.remove().await {
                         return;
                     }
                 }
-                Step::Idle => {
+                TaskStep::Idle => {
                     if self.goal.changed().await.is_err() {
                         return;
                     }
@@ -253,7 +260,8 @@ impl Worker {
 
     /// The time counts from the state `starting`, which is on disk, or from its first healthy moment.
     async fn probe(&mut self) {
-        let (deps, task) = (Arc::clone(&self.deps), self.unit.task.id);
+        let deps = Arc::clone(&self.deps);
+        let task = self.unit.task.id;
         let is_healthy = matches!(&self.situation.containers, Containers::Running(running) if running.health.is_some());
         let started_at = if is_healthy { (deps.clock)() } else { self.runs.restarted_at.unwrap_or(self.status.at) };
         let started_at = matches!(self.situation.ports, Ports::Awaited(_)).then_some(started_at);
@@ -319,7 +327,7 @@ impl Worker {
 
     /// An operation before or at the start failed: retry it, or report the failure.
     async fn failed(&mut self, error: ExecutorError) {
-        let (pause, failing) = self.retry.failed();
+        let RetryTimes { pause, failing } = self.retry.failed();
         // The failure may come from something that was prepared.
         self.situation.prepared = false;
         // Another node would lack the ConfigMap or Secret too, and a wait for it is no failed attempt of a Job.
@@ -348,7 +356,7 @@ impl Worker {
 
     /// An operation failed that is repeated until it succeeds: wait.
     async fn pause(&mut self, what: &str, error: &ExecutorError) {
-        let (pause, _) = self.retry.failed();
+        let pause = self.retry.failed().pause;
         warn!(task.id = %self.unit.task.id, %error, retry_in_seconds = pause.as_secs_f32(), "{what}");
         tokio::time::sleep(pause).await;
     }
@@ -359,7 +367,8 @@ impl Worker {
             && let Some(fault) = self.runs.last_fault((self.deps.clock)())
         {
             // The verdict on a release that is undone needs the cause, and not the signal of this stop.
-            (exit_code, reason) = (None, Some(fault));
+            exit_code = None;
+            reason = Some(fault);
         }
         debug!(task.id = %self.unit.task.id, state.from = self.status.state.as_str(), state.to = state.as_str(), "the state of the task changes");
         let status = TaskStatus {
@@ -394,7 +403,7 @@ impl Worker {
     }
 
     async fn cannot_record(&mut self, error: &StateError) {
-        let (pause, _) = self.retry.failed();
+        let pause = self.retry.failed().pause;
         warn!(task.id = %self.unit.task.id, error = %skep_proto::chain(error), "cannot store the task's state on disk");
         tokio::time::sleep(pause).await;
     }
@@ -421,7 +430,8 @@ impl Worker {
         }
         if let Some((pod, reason)) = self.run_status() {
             unready = pod.phase != TaskPhase::Ready;
-            (status.pod, status.reason) = (Some(pod), reason);
+            status.pod = Some(pod);
+            status.reason = reason;
         }
         StatusReport {
             task: self.unit.task.id,

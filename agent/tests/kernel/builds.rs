@@ -11,8 +11,8 @@ use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use skep_backend::BoxDuplex;
 use skep_backend::build::{
-    BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildEvents, BuildRequest, Builder, Built, ClientFiles,
-    Context, NoCache, PruneCache, Question, Selection, Step, StepOptions,
+    BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildEvents, BuildRequest, BuildStep, Builder, Built,
+    ClientFiles, Context, NoCache, PruneCache, Question, Selection, StepOptions,
 };
 use skep_backend::engine::Engine;
 use skep_containers::networks::attachments::NoCluster;
@@ -78,7 +78,7 @@ pub struct Node {
 }
 
 /// The result with the steps and the output.
-type Outcome = (Result<Built, BuildError>, Vec<Step>, String);
+type Outcome = (Result<Built, BuildError>, Vec<BuildStep>, String);
 
 impl Node {
     pub async fn new() -> Self {
@@ -108,7 +108,8 @@ impl Node {
         let taken = received.clone();
         let events = BuildEvents::new(move |event| taken.lock().push(event));
         let built = self.builder.build(request, events).await;
-        let (mut steps, mut output) = (BTreeMap::new(), Vec::new());
+        let mut steps = BTreeMap::new();
+        let mut output = Vec::new();
         for event in std::mem::take(&mut *received.lock()) {
             match event {
                 BuildEvent::Step(step) => drop(steps.insert(step.id, step)),

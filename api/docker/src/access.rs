@@ -126,7 +126,8 @@ fn route(method: &Method, path: &str) -> Option<(&'static str, &'static str)> {
         }
         allowed.len() == parts.len() && allowed.iter().zip(&parts).all(|(a, b)| *a == "*" || a == b)
     };
-    READABLE.into_iter().find(matches).filter(|_| [Method::GET, Method::HEAD, Method::OPTIONS].contains(method))
+    let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(method);
+    if is_read { READABLE.into_iter().find(matches) } else { None }
 }
 
 /// The visible part of an answer.
@@ -172,6 +173,8 @@ mod tests {
             "/skep/dashboard",
             "/skep/stacks/shop/revisions",
             "/skep/stacks/shop/export",
+            "/skep/stacks/shop/rollback",
+            "/skep/removals/shop",
             "/skep/cluster/backup",
             "/containers/abc/json/../archive",
             "/containers/abc/top?ps_args=auxeww",

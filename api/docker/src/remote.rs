@@ -18,11 +18,12 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use skep_backend::BoxDuplex;
 use skep_backend::engine::{Attached, LogBatches, TerminalSize};
 use skep_backend::events::Event;
 use skep_backend::image_transfer::{Archive, SharedManifest};
-use skep_backend::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
-use skep_backend::{BoxDuplex, ControlError, RemoteEngines, RemoteError};
+use skep_control::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
+use skep_control::{RemoteEngines, RemoteError};
 use skep_docker_json::stdcopy::{Decoder, Framing, MARKED};
 use skep_docker_json::types::container::ContainerSummary;
 use skep_proto::model::doctor::{Question, Report};
@@ -36,12 +37,12 @@ use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{StorageOrder, Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId, Timestamp};
-use skep_proto::percent;
+use skep_proto::{ControlError, percent};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::log_lines;
-use crate::routes::images::content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
+use crate::skep::image_content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
 
 /// Largest answer in bytes. A node among a thousand, with ten thousand tasks, reports less than 2 MB to `skep doctor`.
 const MAX_ANSWER: usize = 16 << 20;
@@ -139,7 +140,8 @@ impl HttpEngines {
         };
         let [stdout, stderr, follow] = [query.stdout, query.stderr, query.follow].map(u8::from);
         let tail = query.tail.map_or_else(|| "all".to_owned(), |n| n.to_string());
-        let (since, until) = (moment(query.since_nanos), moment(query.until_nanos));
+        let since = moment(query.since_nanos);
+        let until = moment(query.until_nanos);
         let path = format!(
             "/containers/{id}/logs?{form}&stdout={stdout}&stderr={stderr}&follow={follow}&tail={tail}\
              &since={since}&until={until}"

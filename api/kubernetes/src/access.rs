@@ -14,12 +14,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use http::StatusCode;
 use serde_json::json;
-use skep_backend::ControlPlane;
-use skep_backend::control::ControlError;
-use skep_backend::stacks::Draft;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::access::create_token;
+use skep_proto::ControlError;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::ApiSetting;
 use skep_proto::model::kube::access::{Access, AccessRequest};
@@ -53,12 +53,12 @@ pub fn setting_path() -> String {
 }
 
 /// A setting that cannot be read leaves the API off.
-pub fn is_on(state: &dyn ClusterState) -> bool {
+pub fn is_on(state: &View) -> bool {
     state.document(&setting_path()).is_some_and(|document| document.read::<ApiSetting>().is_ok())
 }
 
 /// The names and the address by which pods reach the API.
-pub fn names_for_pods(state: Arc<dyn ClusterState>) -> BTreeSet<String> {
+pub fn names_for_pods(state: Arc<View>) -> BTreeSet<String> {
     let address = World(state).pod_subnet().and_then(api_address).map(|address| address.to_string());
     API_NAMES.into_iter().chain(["kubernetes"]).map(str::to_owned).chain(address).collect()
 }
@@ -104,8 +104,8 @@ impl Local {
         let name = format!("kubectl-{}-{}", user.trim_end_matches('-'), random_suffix());
         let expires = (self.backend.clock)().after(Duration::from_secs(request.ttl));
         let (token, warning) = match &request.namespace {
-            Some(namespace) => account::create(&*control, (namespace, &name), request.role, expires).await?,
-            None => (create_token(&*control, &name, (request.role, Vec::new()), Some(expires)).await?, None),
+            Some(namespace) => account::create(&*control, namespace, &name, request.role, expires).await?,
+            None => (create_token(&*control, &name, request.role, Vec::new(), Some(expires)).await?, None),
         };
         self.open(&*control).await?;
         let cluster = control.state().cluster().ok_or(ControlError::NotInSwarm)?;
@@ -156,7 +156,8 @@ impl Local {
     }
 
     fn servers(&self, control: &dyn ControlPlane) -> Vec<(String, String)> {
-        let (own, port) = (self.backend.node(), self.listen.port());
+        let own = self.backend.node();
+        let port = self.listen.port();
         let url = |ip: IpAddr| format!("https://{}", SocketAddr::new(ip, port));
         // On loopback each manager serves its own host only.
         if self.listen.ip().is_loopback() {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use serde_json::{Value, json};
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::view::View;
 use skep_io::task::boxed;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, Token, confirmed_state, find_token, is_token};
@@ -21,10 +21,10 @@ use crate::list::{List, Parts};
 use crate::options::{ReadOptions, Wanted, WatchOptions};
 use crate::rbac::{Access, Account};
 use crate::refusal::{self, Refusal};
-use crate::request::{Call, Form, Target, Verb};
+use crate::request::{Call, Form, RequestTarget, Verb};
 use crate::schema::openapi;
 use crate::token::{self, Binding};
-use crate::view::node::VERSION;
+use crate::view::node::{KubernetesVersion, VERSION};
 use crate::view::{Key, World};
 use crate::watch::{self, Feeds, History, Shared, computed};
 use crate::webhook::admission::{Attempt, Requester, Review};
@@ -51,6 +51,14 @@ pub struct Api {
     /// Version of the daemon.
     version: Arc<str>,
     commit: Arc<str>,
+}
+
+/// Who has sent a request.
+struct Identity {
+    user: Token,
+    account: Option<Account>,
+    /// What ends its streams: the token's removal, its expiry, or that the API is turned off.
+    credential: Credential,
 }
 
 impl Api {
@@ -81,7 +89,7 @@ impl Api {
         let header = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = header.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().trim().to_owned();
         // Authenticate before reading the rest of the request.
-        let (user, account, credential) = match self.user(&token).await {
+        let Identity { user, account, credential } = match self.user(&token).await {
             Ok(found) => found,
             Err(refusal) => return refusal.response(),
         };
@@ -102,17 +110,17 @@ impl Api {
         })
     }
 
-    /// The token, and what ends its streams: its removal, its expiry, or that the API is turned off.
-    async fn user(&self, token: &str) -> Result<(Token, Option<Account>, Credential), Refusal> {
+    async fn user(&self, token: &str) -> Result<Identity, Refusal> {
         let unauthorized = || Refusal::new(401, "Unauthorized", "Unauthorized");
         if token.is_empty() {
             return Err(unauthorized());
         }
-        let (control, now) = (self.backend.control()?, (self.backend.clock)());
+        let control = self.backend.control()?;
+        let now = (self.backend.clock)();
         let find = |world: World| {
             let state = &*world.0;
             if !is_token(token) {
-                let (account, claims, binding) = token::verify(&world, token, now)?;
+                let token::Verified { account, claims, binding } = token::verify(&world, token, now)?;
                 let role =
                     if claims.aud.iter().any(|one| one == token::OF_VIEWER) { Role::Viewer } else { Role::Admin };
                 let user = Token { name: account.user(), role, created: now, expires: None, stacks: Vec::new() };
@@ -127,18 +135,25 @@ impl Api {
                         };
                         let stored = world.document(known("ServiceAccount"), &account.namespace, &account.name);
                         let setting = access::setting_path();
-                        let paths = Vec::from_iter(
-                            stored.iter().chain(&secret).map(|document| document.path.as_str()).chain([&*setting]),
-                        );
+                        let paths: Vec<_> = stored
+                            .iter()
+                            .chain(&secret)
+                            .map(|document| document.path.as_str())
+                            .chain([&*setting])
+                            .collect();
                         Credential::new(&self.backend, state, &paths, Some(Timestamp(claims.exp.saturating_mul(1000))))
                     }
                 };
-                return claims.aud.iter().any(|one| one == ISSUER).then_some((user, Some(account), credential));
+                return claims.aud.iter().any(|one| one == ISSUER).then_some(Identity {
+                    user,
+                    account: Some(account),
+                    credential,
+                });
             }
             let user = find_token(state, token, now)?;
             let credential =
                 Credential::new(&self.backend, state, &[&user.path(), &access::setting_path()], user.expires);
-            Some((user, None, credential))
+            Some(Identity { user, account: None, credential })
         };
         if let Some(found) = find(World(confirmed_state(&*control).await?)) {
             return Ok(found);
@@ -158,7 +173,8 @@ impl Api {
     async fn answer(&self, call: &mut Call, credential: &Credential) -> Result<Response<Body>, Refusal> {
         if let Some(other) = call.impersonated()? {
             if let Some(account) = &call.account {
-                let (name, namespace) = (&other.name, &other.namespace);
+                let name = &other.name;
+                let namespace = &other.namespace;
                 account.authorize(
                     &self.current().await?,
                     &Access { verb: "impersonate", group: "", resource: "serviceaccounts", name, namespace },
@@ -172,7 +188,8 @@ impl Api {
             ["api"] | ["api", _] | ["apis"] | ["apis", _] | ["apis", _, _] | ["openapi", ..] => {
                 // The index of OpenAPI puts it into addresses, for caches.
                 call.query.all("hash");
-                let (world, definitions) = (World(self.backend.control()?.state()), Arc::clone(&self.definitions));
+                let world = World(self.backend.control()?.state());
+                let definitions = Arc::clone(&self.definitions);
                 let accept = call.header(header::ACCEPT).to_owned();
                 return computed(move || describe(&world, &definitions.all(&world), &path, &accept)).await?;
             }
@@ -180,13 +197,15 @@ impl Api {
                 if call.header(header::ACCEPT).split(',').all(|one| one.contains("as=Table")) {
                     return Err(Refusal::new(406, "NotAcceptable", format!("{plural} cannot be shown as a table")));
                 }
-                let (world, review) = (self.current().await?, call.object().await?);
+                let world = self.current().await?;
+                let review = call.object().await?;
                 let review = review::answer(&world, plural, call, review, (self.backend.clock)())?;
                 return Ok(json_response(StatusCode::CREATED, &review));
             }
             ["apis", "metrics.k8s.io", _, rest @ ..] => {
                 let control = self.backend.control()?;
-                let (path, selector) = (rest.join("/"), call.query.selector(None)?);
+                let path = rest.join("/");
+                let selector = call.query.selector(None)?;
                 if let Some(account) = &call.account {
                     account.authorize(&World(control.current_state().await?), &review::of_metrics(rest))?;
                 }
@@ -197,14 +216,13 @@ impl Api {
                 let target = self.target(&call.path).await?;
                 let verb = target.verb(&call.method)?;
                 if let Some(account) = call.account.clone() {
-                    let (world, resource) = (self.current().await?, target.resource());
+                    let world = self.current().await?;
+                    let resource = target.resource();
                     // Reading a parameter consumes it.
                     let mut query = call.query.clone();
-                    let (watches, only) = (
-                        verb == Verb::Get && target.sub != "proxy" && query.is_true("watch"),
-                        query.text("fieldSelector"),
-                    );
-                    account.authorize(&world, &review::of_objects(verb, &target, &resource, (watches, &only)))?;
+                    let watches = verb == Verb::Get && target.sub != "proxy" && query.is_true("watch");
+                    let only = query.text("fieldSelector");
+                    account.authorize(&world, &review::of_objects(verb, &target, &resource, watches, &only))?;
                 } else {
                     review::authorize(&call.user, verb, &target)?;
                 }
@@ -218,11 +236,15 @@ impl Api {
         Ok(json_response(StatusCode::OK, &document))
     }
 
-    async fn target(&self, path: &str) -> Result<Target, Refusal> {
-        if let Some(builtin) = Target::read(path) {
+    async fn target(&self, path: &str) -> Result<RequestTarget, Refusal> {
+        if let Some(builtin) = RequestTarget::read(path) {
             return Ok(builtin);
         }
-        let read = |world: World| Target::read_with(path, |name| self.definitions.find(&world, name));
+        let read = |world: World| {
+            RequestTarget::read_with(path, |group, version, plural| {
+                self.definitions.find(&world, group, version, plural)
+            })
+        };
         // A definition that another manager has just stored may not be here yet.
         match read(World(self.backend.control()?.state())) {
             Some(custom) => Ok(custom),
@@ -231,7 +253,7 @@ impl Api {
     }
 
     fn version(&self) -> Value {
-        let (major, minor) = VERSION;
+        let KubernetesVersion { major, minor } = VERSION;
         // The Python client refuses an answer that lacks one of these.
         json!({"major": major, "minor": minor, "gitVersion": format!("v{major}.{minor}.0+skep-{}", self.version),
             "gitCommit": &*self.commit, "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none",
@@ -243,13 +265,14 @@ impl Api {
         &self,
         call: &mut Call,
         verb: Verb,
-        target: &Target,
+        target: &RequestTarget,
         credential: &Credential,
     ) -> Result<Response<Body>, Refusal> {
         let backend = self.backend.by(&call.user.name);
         let control = backend.control()?;
         if matches!(target.sub.as_str(), "exec" | "attach" | "portforward" | "proxy") {
-            let (requester, attempt) = (Requester::of(call, false), Attempt::to_connect(call, target));
+            let requester = Requester::of(call, false);
+            let attempt = Attempt::to_connect(call, target);
             self.permit(target, &requester, attempt).await?;
         }
         match (verb, target.sub.as_str()) {
@@ -258,7 +281,8 @@ impl Api {
             }
             (_, "proxy") => proxy::answer(&backend, call, target, credential.clone()).await,
             (_, "token") => {
-                let (requester, request) = (Requester::of(call, false), call.object().await?);
+                let requester = Requester::of(call, false);
+                let request = call.object().await?;
                 self.permit(target, &requester, Attempt::new(Operation::Create, request.clone(), Value::Null)).await?;
                 let token = token::issue(&self.current().await?, target, &request, (backend.clock)())?;
                 let mut response = json_response(StatusCode::CREATED, &token);
@@ -276,7 +300,8 @@ impl Api {
                 Ok(json_response(StatusCode::OK, &scale))
             }
             (Verb::Get, _) if call.query.is_true("watch") => {
-                let (history, clock) = (Arc::clone(&self.history), Arc::clone(&self.backend.clock));
+                let history = Arc::clone(&self.history);
+                let clock = Arc::clone(&self.backend.clock);
                 let shared = Shared { history, feeds: self.feeds.clone(), clock, caller: Arc::new(backend) };
                 let options = WatchOptions::read(&mut call.query, &target.kind)?;
                 review::check_selector(&call.user, &target.kind, &options.selector)?;
@@ -311,7 +336,7 @@ impl Api {
     }
 
     /// Asks the admission webhooks about a request that stores nothing.
-    async fn permit(&self, target: &Target, requester: &Requester, attempt: Attempt) -> Result<(), Refusal> {
+    async fn permit(&self, target: &RequestTarget, requester: &Requester, attempt: Attempt) -> Result<(), Refusal> {
         match Review::of(&self.backend, &self.current().await?, target, requester)? {
             Some(review) => review.permit(attempt).await.map(drop),
             None => Ok(()),
@@ -323,7 +348,7 @@ impl Api {
         control: &dyn ControlPlane,
         ReadOptions { selector, version, limit, after }: ReadOptions,
         form: Form,
-        target: &Target,
+        target: &RequestTarget,
     ) -> Result<Response<Body>, Refusal> {
         let now = (self.backend.clock)();
         let (state, after) = match after.as_str() {
@@ -331,7 +356,7 @@ impl Api {
             place => self.continued(place)?,
         };
         let world = World(Arc::clone(&state));
-        let narrowed = Target {
+        let narrowed = RequestTarget {
             name: target.name.clone().or(target.namespace.as_ref().and(selector.name().map(str::to_owned))),
             ..target.clone()
         };
@@ -347,13 +372,14 @@ impl Api {
             return Ok(json_response(StatusCode::OK, &shown));
         }
         self.history.keep(&state);
-        let (namespace, limit) = (target.namespace.clone(), limit.unwrap_or(usize::MAX));
-        let (list, parts) =
-            (List { kind: kind.clone(), namespace, selector, after, limit, form }, Arc::clone(&self.parts));
+        let namespace = target.namespace.clone();
+        let limit = limit.unwrap_or(usize::MAX);
+        let list = List { kind: kind.clone(), namespace, selector, after, limit, form };
+        let parts = Arc::clone(&self.parts);
         computed(move || text_response(StatusCode::OK, list.show(&world, &parts, now))).await
     }
 
-    async fn state(&self, control: &dyn ControlPlane, wanted: Wanted) -> Result<Arc<dyn ClusterState>, Refusal> {
+    async fn state(&self, control: &dyn ControlPlane, wanted: Wanted) -> Result<Arc<View>, Refusal> {
         let (version, is_exact) = match wanted {
             Wanted::Any => return Ok(control.state()),
             Wanted::Latest => (0, false),
@@ -368,7 +394,7 @@ impl Api {
     }
 
     /// Resolves a continue token. All pages of a list come from the same version of the state.
-    fn continued(&self, place: &str) -> Result<(Arc<dyn ClusterState>, Option<Key>), Refusal> {
+    fn continued(&self, place: &str) -> Result<(Arc<View>, Option<Key>), Refusal> {
         let invalid = || Refusal::bad("invalid continue token");
         let [index, namespace, name] = place.splitn(3, '/').collect::<Vec<_>>()[..] else { return Err(invalid()) };
         let state = self.history.at(index.parse().map_err(|_| invalid())?);

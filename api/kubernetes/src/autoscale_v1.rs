@@ -12,8 +12,10 @@ const SHARE: &str = "targetCPUUtilizationPercentage";
 
 /// Turns such a call into one of `v2`. Returns the spec that it had; `None` for any other call.
 pub async fn upgrade(call: &mut Call) -> Result<Option<Value>, Refusal> {
-    let rest = call.path.strip_prefix("/apis/autoscaling/v1/").filter(|_| call.method == Method::POST);
-    let Some(rest) = rest else { return Ok(None) };
+    if call.method != Method::POST {
+        return Ok(None);
+    }
+    let Some(rest) = call.path.strip_prefix("/apis/autoscaling/v1/") else { return Ok(None) };
     call.path = format!("/apis/autoscaling/v2/{rest}");
     let mut object = call.object().await?;
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
@@ -24,7 +26,8 @@ pub async fn upgrade(call: &mut Call) -> Result<Option<Value>, Refusal> {
         let target = json!({"type": "Utilization", "averageUtilization": share});
         spec.insert("metrics".into(), json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));
     }
-    (object["apiVersion"], object["status"]) = (json!("autoscaling/v2"), json!({}));
+    object["apiVersion"] = json!("autoscaling/v2");
+    object["status"] = json!({});
     *call.request.body_mut() = object.to_string().into();
     Ok(Some(sent))
 }
@@ -34,7 +37,8 @@ pub async fn downgrade(response: Response<Body>, spec: Value) -> Response<Body> 
     let (head, body) = response.into_parts();
     let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     let created: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let (kind, metadata) = (&created["kind"], &created["metadata"]);
+    let kind = &created["kind"];
+    let metadata = &created["metadata"];
     let object = json!({"apiVersion": "autoscaling/v1", "kind": kind, "metadata": metadata, "spec": spec});
     Response::from_parts(head, object.to_string().into())
 }

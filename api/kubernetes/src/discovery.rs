@@ -30,7 +30,8 @@ fn resources(custom: &[Kind], group: &str, version: &str) -> Vec<Value> {
         let mut whole = json!({"name": kind.plural(), "singularName": kind.name().to_lowercase(),
             "namespaced": kind.namespaced, "kind": kind.name(), "verbs": ALL, "shortNames": kind.short_names()});
         if let Some(names) = kind.custom().map(|custom| &custom.definition().names) {
-            (whole["singularName"], whole["categories"]) = (json!(names.singular), json!(names.categories));
+            whole["singularName"] = json!(names.singular);
+            whole["categories"] = json!(names.categories);
         } else if CATEGORY_ALL.contains(&kind.plural()) {
             whole["categories"] = json!(["all"]);
         }
@@ -70,21 +71,29 @@ pub fn groups(custom: &[Kind]) -> Vec<(&str, Vec<&str>)> {
     for (is_custom, group, version) in kinds.chain(ANSWERED.iter().map(|kind| (false, kind.group, kind.version))) {
         all.entry((is_custom, group)).or_default().insert(version);
     }
-    let sorted = |((_, group), versions)| {
-        let mut versions = Vec::from_iter(versions);
-        versions.sort_by_key(|version: &&str| Reverse(priority(version)));
-        (group, versions)
-    };
-    all.into_iter().map(sorted).collect()
+    let mut groups = Vec::new();
+    for ((_, group), versions) in all {
+        let mut versions: Vec<_> = versions.into_iter().collect();
+        versions.sort_by_key(|version| Reverse(priority(version)));
+        groups.push((group, versions));
+    }
+    groups
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    stage: u8,
+    major: u32,
+    minor: u32,
 }
 
 /// Stable versions before beta and alpha, and higher numbers first. `None` for any other name.
-fn priority(version: &str) -> Option<(u8, u32, u32)> {
+fn priority(version: &str) -> Option<Priority> {
     let numbers = version.strip_prefix('v')?;
     let staged =
         [(1, "beta"), (0, "alpha")].into_iter().find_map(|(stage, word)| Some((stage, numbers.split_once(word)?)));
     let (stage, (major, minor)) = staged.unwrap_or((2, (numbers, "0")));
-    Some((stage, major.parse().ok()?, minor.parse().ok()?))
+    Some(Priority { stage, major: major.parse().ok()?, minor: minor.parse().ok()? })
 }
 
 /// `/api` or `/apis`. Clients since 1.26 get everything in one document, others ask for each group.
@@ -92,21 +101,22 @@ pub fn root(custom: &[Kind], is_core: bool, aggregated: bool) -> Value {
     let groups = groups(custom).into_iter().filter(|(group, _)| group.is_empty() == is_core);
     if aggregated {
         let item = |(group, versions): (&str, Vec<&str>)| {
-            let versions = Vec::from_iter(versions.iter().map(|version| aggregate(custom, group, version)));
+            let versions: Vec<_> = versions.iter().map(|version| aggregate(custom, group, version)).collect();
             json!({"metadata": {"name": group}, "versions": versions})
         };
         return json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {},
-            "items": Vec::from_iter(groups.map(item))});
+            "items": groups.map(item).collect::<Vec<_>>()});
     }
     if is_core {
         return json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": []});
     }
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": Vec::from_iter(groups.map(describe))})
+    let groups: Vec<_> = groups.map(|(group, versions)| describe(group, &versions)).collect();
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
-fn describe((group, versions): (&str, Vec<&str>)) -> Value {
-    let versions =
-        Vec::from_iter(versions.iter().map(|one| json!({"groupVersion": api_version(group, one), "version": one})));
+fn describe(group: &str, versions: &[&str]) -> Value {
+    let versions: Vec<_> =
+        versions.iter().map(|one| json!({"groupVersion": api_version(group, one), "version": one})).collect();
     json!({"name": group, "preferredVersion": versions.first(), "versions": versions})
 }
 
@@ -134,8 +144,10 @@ fn aggregate(custom: &[Kind], group: &str, version: &str) -> Value {
 
 /// `/apis/GROUP`.
 pub fn group(custom: &[Kind], name: &str) -> Option<Value> {
-    let mut group = describe(groups(custom).into_iter().find(|(group, _)| *group == name && !name.is_empty())?);
-    (group["kind"], group["apiVersion"]) = (json!("APIGroup"), json!("v1"));
+    let (_, versions) = groups(custom).into_iter().find(|(group, _)| *group == name && !name.is_empty())?;
+    let mut group = describe(name, &versions);
+    group["kind"] = json!("APIGroup");
+    group["apiVersion"] = json!("v1");
     Some(group)
 }
 

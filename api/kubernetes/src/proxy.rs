@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::kinds::known;
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::types::pod::Pod;
 use crate::view::World;
 
@@ -39,7 +39,7 @@ struct Destination<'a> {
 pub async fn answer(
     backend: &Backend,
     call: &mut Call,
-    target: &Target,
+    target: &RequestTarget,
     credential: Credential,
 ) -> Result<Response<Body>, Refusal> {
     let destination = Destination::read(target.name())?;
@@ -69,10 +69,12 @@ pub async fn answer(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return rewritten(response, &prefix).await;
     }
-    let sides = (hyper::upgrade::on(&mut call.request), hyper::upgrade::on(&mut response));
+    let of_client = hyper::upgrade::on(&mut call.request);
+    let of_pod = hyper::upgrade::on(&mut response);
     skep_io::task::spawn(async move {
-        let (Ok(client), Ok(pod)) = tokio::join!(sides.0, sides.1) else { return };
-        let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
+        let (Ok(client), Ok(pod)) = tokio::join!(of_client, of_pod) else { return };
+        let mut client = TokioIo::new(client);
+        let mut pod = TokioIo::new(pod);
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut client, &mut pod) => {}
             () = credential.ended() => {}
@@ -94,14 +96,14 @@ impl<'a> Destination<'a> {
 }
 
 /// The name of a pod, and its port.
-fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(String, u16), Refusal> {
+fn resolve(world: &World, target: &RequestTarget, to: &Destination<'_>) -> Result<(String, u16), Refusal> {
     let namespace = target.namespace();
     let object =
         world.get(&target.kind, namespace, to.name).ok_or_else(|| Refusal::not_found(&target.kind, to.name))?;
     let number = |value: &Value| value.as_u64().and_then(|number| u16::try_from(number).ok());
     if target.kind.kind == "Pod" {
         let pod = Pod::of(&object);
-        let declared = Vec::from_iter(pod.ports().map(|own| own.port));
+        let declared: Vec<_> = pod.ports().map(|own| own.port).collect();
         let port = if to.port.is_empty() { Ok(declared.first().copied().unwrap_or(80)) } else { to.port.parse() };
         let port = port.map_err(|_| Refusal::bad(format!("{:?} is not a port", to.port)))?;
         // The connection comes from the loopback address, which is the node's own for such a pod.
@@ -117,10 +119,9 @@ fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(Stri
     let by_number = items(&object["spec"]["ports"])
         .find(|port| number(&port["port"]).is_some_and(|own| to.port.parse() == Ok(own)));
     let wanted = by_number.map_or_else(|| to.port.to_owned(), name_of);
-    let endpoints = world
-        .get(known("Endpoints"), namespace, to.name)
-        .filter(|_| object["spec"]["selector"].is_object())
-        .unwrap_or_default();
+    let has_selector = object["spec"]["selector"].is_object();
+    let endpoints =
+        if has_selector { world.get(known("Endpoints"), namespace, to.name).unwrap_or_default() } else { Value::Null };
     let mut ready = Vec::new();
     for subset in items(&endpoints["subsets"]) {
         let port = items(&subset["ports"]).find(|port| name_of(port) == wanted).and_then(|port| number(&port["port"]));
@@ -129,7 +130,7 @@ fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(Stri
     let none =
         || Refusal::new(503, "ServiceUnavailable", format!("no endpoints available for service {:?}", target.name()));
     let (name, port) = ready.choose(&mut rand::rng()).ok_or_else(none)?;
-    let of_pod = Target { kind: known("Pod").clone(), ..target.clone() };
+    let of_pod = RequestTarget { kind: known("Pod").clone(), ..target.clone() };
     resolve(world, &of_pod, &Destination { name, port: &port.to_string(), ..*to })
 }
 

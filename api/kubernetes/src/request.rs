@@ -43,7 +43,7 @@ impl Verb {
 
 /// The object or objects that a path names.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct RequestTarget {
     pub kind: Kind,
     /// `None` for all namespaces, and for kinds without one.
     pub namespace: Option<String>,
@@ -53,16 +53,16 @@ pub struct Target {
     pub sub: String,
 }
 
-impl Target {
+impl RequestTarget {
     /// Reads `/api/v1/…` and `/apis/GROUP/VERSION/…` for a built-in kind.
     pub fn read(path: &str) -> Option<Self> {
-        Self::read_with(path, |(group, version, plural)| {
+        Self::read_with(path, |group, version, plural| {
             kinds::find(group, plural).filter(|kind| kind.version() == version).cloned()
         })
     }
 
     /// `find` gets group, version and plural.
-    pub fn read_with(path: &str, find: impl FnOnce((&str, &str, &str)) -> Option<Kind>) -> Option<Self> {
+    pub fn read_with(path: &str, find: impl FnOnce(&str, &str, &str) -> Option<Kind>) -> Option<Self> {
         let parts: Vec<String> = path.trim_matches('/').split('/').map(decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let (group, version, rest) = match parts.as_slice() {
@@ -77,7 +77,7 @@ impl Target {
             rest => (None, rest),
         };
         let (plural, rest) = rest.split_first()?;
-        let kind = find((group, version, plural))?;
+        let kind = find(group, version, plural)?;
         let (name, sub) = match rest {
             [] => (None, String::new()),
             // The rest is the path in the pod.
@@ -146,7 +146,8 @@ pub struct Call {
 
 impl Call {
     pub fn new(user: Token, request: Request<Body>) -> Self {
-        let (path, query) = (request.uri().path().to_owned(), Query::read(request.uri().query().unwrap_or_default()));
+        let path = request.uri().path().to_owned();
+        let query = Query::read(request.uri().query().unwrap_or_default());
         Self { user, account: None, method: request.method().clone(), path, query, request }
     }
 
@@ -165,7 +166,7 @@ impl Call {
             return Ok(None);
         }
         let is_allowed = count == 1 && self.user.role == Role::Admin;
-        let user = headers.get("impersonate-user").and_then(|name| name.to_str().ok()).filter(|_| is_allowed);
+        let user = if is_allowed { headers.get("impersonate-user").and_then(|name| name.to_str().ok()) } else { None };
         let refusal = || {
             Refusal::forbidden(
                 "only system:serviceaccount:NAMESPACE:NAME can be impersonated, without groups, by an admin or an account",
@@ -238,7 +239,9 @@ impl Form {
 
 /// At least the number of values in a JSON text, counted without decoding it.
 pub fn count_values(json: &[u8]) -> usize {
-    let (mut count, mut is_in_string, mut is_escaped) = (1, false, false);
+    let mut count = 1;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -277,7 +280,7 @@ mod tests {
     use super::*;
 
     fn target(path: &str) -> Option<(&'static str, Option<String>, Option<String>, String)> {
-        Target::read(path).map(|target| (target.kind.kind, target.namespace, target.name, target.sub))
+        RequestTarget::read(path).map(|target| (target.kind.kind, target.namespace, target.name, target.sub))
     }
 
     #[test]
@@ -305,7 +308,7 @@ mod tests {
     #[test]
     fn a_method_works_only_where_it_is_listed() {
         let verb = |method: &str, path: &str| {
-            let target = Target::read(&format!("/{}", path.replace('~', "v1/namespaces/a"))).unwrap();
+            let target = RequestTarget::read(&format!("/{}", path.replace('~', "v1/namespaces/a"))).unwrap();
             target.verb(&method.parse().unwrap()).map_err(|refusal| refusal.code)
         };
         assert_eq!(verb("POST", "api/~/pods/b/eviction"), Ok(Verb::Create));

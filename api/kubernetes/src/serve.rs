@@ -13,8 +13,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
-use skep_backend::ControlPlane;
-use skep_backend::state::Followed;
+use skep_control::ControlPlane;
+use skep_control::state::Followed;
 use skep_proto::model::kube::namespace::API_PORT;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -100,7 +100,8 @@ impl Api {
     async fn listen_for_pods(&self, settings: &Settings) {
         let is_covered = settings.listen.ip().is_unspecified() && settings.listen.port() == API_PORT;
         loop {
-            if let Some(address) = (settings.mesh)().filter(|_| !is_covered)
+            if let Some(address) = (settings.mesh)()
+                && !is_covered
                 && let Ok(listener) = TcpListener::bind((address, API_PORT)).await
             {
                 return self.accept(listener, settings).await;
@@ -111,7 +112,8 @@ impl Api {
 
     async fn accept(&self, listener: TcpListener, settings: &Settings) {
         // Connections end with this future.
-        let (mut connections, mut open) = (JoinSet::new(), Open::default());
+        let mut connections = JoinSet::new();
+        let mut open = Open::default();
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -126,13 +128,13 @@ impl Api {
             if open.make_room(MAX_CONNECTIONS) {
                 let has_token = Arc::new(AtomicBool::new(false));
                 let task =
-                    connections.spawn(self.clone().serve(stream, (settings.clone(), is_pod), Arc::clone(&has_token)));
+                    connections.spawn(self.clone().serve(stream, settings.clone(), is_pod, Arc::clone(&has_token)));
                 open.0.push_back((task, has_token));
             }
         }
     }
 
-    async fn serve(self, stream: TcpStream, (settings, is_pod): (Settings, bool), has_token: Arc<AtomicBool>) {
+    async fn serve(self, stream: TcpStream, settings: Settings, is_pod: bool, has_token: Arc<AtomicBool>) {
         let _ = stream.set_nodelay(true);
         let handshake = async {
             let started = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await.ok()?;
@@ -145,7 +147,8 @@ impl Api {
         };
         let Ok(Some(stream)) = tokio::time::timeout(TIMEOUT, handshake).await else { return };
         let service = service_fn(move |request: http::Request<Incoming>| {
-            let (api, has_token) = (self.clone(), Arc::clone(&has_token));
+            let api = self.clone();
+            let has_token = Arc::clone(&has_token);
             async move {
                 let response = api.respond(request.map(Body::new)).await;
                 has_token.fetch_or(response.extensions().get::<Authenticated>().is_some(), Ordering::Relaxed);
@@ -181,12 +184,12 @@ impl Open {
 /// Waits until the record that turns the API on exists, or is gone; false when the manager stops.
 async fn until_record(control: &dyn ControlPlane, exists: bool) -> bool {
     let Followed { state, mut changes } = control.follow();
-    let mut is_there = access::is_on(&*state);
+    let mut is_there = access::is_on(&state);
     // A held version of the state costs memory.
     drop(state);
     while is_there != exists {
         let Some(change) = changes.next().await else { return false };
-        is_there = access::is_on(&*change.state);
+        is_there = access::is_on(&change.state);
     }
     true
 }
@@ -197,7 +200,8 @@ mod tests {
 
     #[tokio::test]
     async fn connections_without_a_token_give_way() {
-        let (mut tasks, mut open) = (JoinSet::<()>::new(), Open::default());
+        let mut tasks = JoinSet::<()>::new();
+        let mut open = Open::default();
         for has_token in [true, false, true] {
             open.0.push_back((tasks.spawn(std::future::pending()), Arc::new(has_token.into())));
         }

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::kube::token::{Claims, ISSUER, account_keys, user};
 use skep_proto::model::{TaskId, Timestamp};
 
@@ -12,7 +12,7 @@ use crate::kinds::known;
 use crate::options::typed;
 use crate::rbac::Account;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::meta::{self, time};
 use crate::write::random_suffix;
@@ -52,7 +52,7 @@ impl Binding {
     /// `None` once the token has ended.
     pub fn account(&self, world: &World) -> Option<Account> {
         match self {
-            Self::Task(task) => Account::of_task(&*world.0, *task),
+            Self::Task(task) => Account::of_task(&world.0, *task),
             Self::Account(account, uid) => (uid_of(world, account).as_ref() == Some(uid)).then(|| account.clone()),
             Self::Secret { account, uid, name, token } => {
                 let secret = meta::content(&*world.document(known("Secret"), &account.namespace, name)?);
@@ -80,14 +80,20 @@ pub fn signed(world: &World, token: &str, now: Timestamp) -> Option<(Claims, Bin
     })
 }
 
+pub struct Verified {
+    pub account: Account,
+    pub claims: Claims,
+    pub binding: Binding,
+}
+
 /// The account of a valid token.
-pub fn verify(world: &World, token: &str, now: Timestamp) -> Option<(Account, Claims, Binding)> {
+pub fn verify(world: &World, token: &str, now: Timestamp) -> Option<Verified> {
     let (claims, binding) = signed(world, token, now)?;
-    Some((binding.account(world)?, claims, binding))
+    Some(Verified { account: binding.account(world)?, claims, binding })
 }
 
 /// Answers `POST …/serviceaccounts/NAME/token`.
-pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) -> Result<Value, Refusal> {
+pub fn issue(world: &World, target: &RequestTarget, request: &Value, now: Timestamp) -> Result<Value, Refusal> {
     let account = Account { namespace: target.namespace().to_owned(), name: target.name().to_owned() };
     let invalid =
         |field: &str, text: &str| Err(Refusal::invalid(&target.kind, target.name(), &[(field.into(), text.into())]));
@@ -114,7 +120,7 @@ pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) ->
 /// Returns a warning.
 pub fn fill_secret(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     before: Option<&Value>,
     secret: &mut Value,
 ) -> Result<Option<String>, Refusal> {
@@ -130,7 +136,8 @@ pub fn fill_secret(
     let Some(uid) = uid_of(world, &Account { namespace: namespace.clone(), name: account.to_owned() }) else {
         return Ok(Some(format!("the Secret gets no token: create the service account {account:?} before it")));
     };
-    let (iat, jti) = (world.0.now().0 / 1000, format!("{name}/{uid}/{}", random_suffix()));
+    let iat = world.0.now().0 / 1000;
+    let jti = format!("{name}/{uid}/{}", random_suffix());
     let claims = Claims {
         iss: ISSUER.into(),
         sub: user(&namespace, account),

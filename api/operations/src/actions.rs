@@ -1,8 +1,8 @@
 //! Carries out actions of operators.
 
-use skep_backend::ControlError;
-use skep_backend::control::Resolve;
-use skep_backend::control::ServiceUpdate;
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::Resolve;
+use skep_proto::ControlError;
 use skep_proto::model::action::Action;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
@@ -10,7 +10,7 @@ use crate::Backend;
 
 impl Backend {
     /// # Errors
-    /// Those of [`skep_backend::ControlPlane`]; also when the object changes at the same time.
+    /// Those of [`skep_control::ControlPlane`]; also when the object changes at the same time.
     pub async fn perform(&self, action: &Action) -> Result<(), ControlError> {
         let control = self.control()?;
         match action {
@@ -27,9 +27,12 @@ impl Backend {
             }
             Action::SetImage { service, image } => {
                 self.update(service, |spec| {
-                    let container = spec.task.containers.first_mut().filter(|_| !image.trim().is_empty());
                     let missing = || ControlError::InvalidArgument("the service needs an image".into());
-                    image.trim().clone_into(&mut container.ok_or_else(missing)?.image);
+                    if image.trim().is_empty() {
+                        return Err(missing());
+                    }
+                    let container = spec.task.containers.first_mut().ok_or_else(missing)?;
+                    image.trim().clone_into(&mut container.image);
                     Ok(())
                 })
                 .await
@@ -43,7 +46,8 @@ impl Backend {
             }
             Action::Rollback { service } => {
                 let found = control.service(service).await?.service;
-                let (at, spec) = (found.meta.version, found.spec.clone());
+                let at = found.meta.version;
+                let spec = found.spec.clone();
                 let update = ServiceUpdate { rollback: true, auth_from_previous: true, ..ServiceUpdate::new(at, spec) };
                 control.update_service(&found.id.to_string(), update).await
             }
@@ -64,7 +68,8 @@ impl Backend {
     ) -> Result<(), ControlError> {
         let control = self.control()?;
         let found = control.service(service).await?.service;
-        let (id, mut spec) = (found.id.to_string(), found.spec.clone());
+        let id = found.id.to_string();
+        let mut spec = found.spec.clone();
         change(&mut spec)?;
         // Where an image cannot be found, the tasks say so.
         self.pin_images(&mut spec, Some(&id), Resolve::Changed).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt};
 use skep_backend::events::Event;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::compose::ComposeService;
 use skep_proto::model::pre_deploy::is_step;
 use skep_proto::model::{NodeId, NodeState, Service, Task, TaskState, Timestamp};
@@ -18,19 +18,19 @@ use crate::Backend;
 const POLL: Duration = Duration::from_secs(1);
 
 /// Those of one project, or of all.
-pub fn services(state: &dyn ClusterState, project: Option<&str>) -> Vec<Arc<Service>> {
+pub fn services(state: &View, project: Option<&str>) -> Vec<Arc<Service>> {
     let mut all = state.services();
     all.retain(|one| ComposeService::of(&one.spec).is_some_and(|own| project.is_none_or(|name| name == own.project)));
     all
 }
 
 /// The tasks on nodes that are up: those that have not ended, and the last one of each slot without such a task.
-pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
+pub fn tasks(state: &View, service: &Service) -> Vec<Task> {
     let slot = |task: &Task| (task.slot, if task.slot == 0 { task.node } else { None });
     let mut all = state.tasks_of(service.id);
     all.retain(|task| !is_step(task.spec_version));
     all.sort_by_key(|task| (!task.status.state.is_terminal(), task.meta.created_at));
-    let last = BTreeMap::from_iter(all.iter().map(|task| (slot(task), task.id)));
+    let last: BTreeMap<_, _> = all.iter().map(|task| (slot(task), task.id)).collect();
     all.retain(|task| {
         let is_current = last[&slot(task)] == task.id && task.desired != TaskState::Remove;
         let node = task.node.and_then(|node| state.node(node));
@@ -41,7 +41,7 @@ pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
 }
 
 /// The host name of a node that is down, with a task that nothing has replaced.
-pub fn lost_node(state: &dyn ClusterState, service: &Service) -> Option<String> {
+pub fn lost_node(state: &View, service: &Service) -> Option<String> {
     let all = state.tasks_of(service.id);
     let is_replaced = |task: &Task| {
         all.iter().any(|other| other.slot == task.slot && other.node != task.node && other.in_place().is_some())
@@ -93,11 +93,12 @@ impl Follower {
 
     fn follow_nodes(&mut self) {
         let Ok(state) = self.backend.control().map(|control| control.state()) else { return };
-        let (services, own) = (services(&*state, self.project.as_deref()), self.backend.node());
-        for node in services.iter().flat_map(|service| tasks(&*state, service)).filter_map(|task| task.node) {
+        let services = services(&state, self.project.as_deref());
+        let own = self.backend.node();
+        for node in services.iter().flat_map(|service| tasks(&state, service)).filter_map(|task| task.node) {
             if Some(node) != own && self.followed.insert(node) {
-                let (remote, since) =
-                    (Arc::clone(&self.backend.remote), *self.positions.get(&node).unwrap_or(&self.since));
+                let remote = Arc::clone(&self.backend.remote);
+                let since = *self.positions.get(&node).unwrap_or(&self.since);
                 let feed =
                     async move { stream::iter(remote.applied_events(node, since).await).flatten() }.flatten_stream();
                 self.feeds.push(feed.map(Some).chain(stream::iter([None])).map(move |event| (node, event)).boxed());

@@ -1,4 +1,4 @@
-//! What several APIs do alike, written once on top of the traits of `skep-backend`. No HTTP here.
+//! What several APIs do alike, written once on top of the traits of `skep-backend` and `skep-control`. No HTTP here.
 //!
 //! [`Backend`] joins those traits. Its methods are the use cases that call several of them, such as finding a
 //! container's node ([`locate`]) and merging the logs of a service ([`logs`]).
@@ -25,9 +25,11 @@ pub mod volumes;
 
 use std::sync::Arc;
 
-use skep_backend::{ControlError, ControlPlane, Engine, EngineError, RemoteEngines, Swarm, counters};
 use skep_proto::model::{Clock, NodeId};
 
+use skep_backend::{Engine, EngineError, counters};
+use skep_control::{ControlPlane, RemoteEngines, Swarm};
+use skep_proto::ControlError;
 pub use survey::Surveys;
 
 /// What an API needs on one node.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use skep_backend::{ControlError, RemoteError};
+use skep_control::RemoteError;
+use skep_proto::ControlError;
 use skep_proto::model::recovery::{Snapshot, SnapshotCall, SnapshotList, SnapshotRequest};
 use skep_proto::model::{Node, NodeState};
 
@@ -43,7 +44,7 @@ impl Backend {
         let nodes = self.control()?.current_state().await?.nodes();
         let mut list = SnapshotList::default();
         for answer in
-            stream::iter(Vec::from_iter(nodes.into_iter().map(ask))).buffered(PARALLEL).collect::<Vec<_>>().await
+            stream::iter(nodes.into_iter().map(ask).collect::<Vec<_>>()).buffered(PARALLEL).collect::<Vec<_>>().await
         {
             match answer {
                 Ok(snapshots) => list.snapshots.extend(snapshots),

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_backend::EngineError;
+use skep_control::RemoteError;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::engine::Volume;
@@ -37,7 +39,8 @@ impl Backend {
     /// Those of [`Self::control`], and when the cluster has no leader.
     pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>, ControlError> {
         let state = self.control()?.current_state().await?;
-        let (mut busy, mut standbys) = (BTreeSet::new(), BTreeSet::new());
+        let mut busy = BTreeSet::new();
+        let mut standbys = BTreeSet::new();
         for record in state.volumes() {
             busy.extend(record.moving.iter().filter(|moving| moving.phase != MovePhase::Waiting).map(|m| m.to));
             busy.extend(record.recovery.iter().filter_map(|recovery| recovery.to));
@@ -45,10 +48,10 @@ impl Backend {
             standbys.extend(record.standbys.iter().map(|standby| standby.node));
         }
         let (progress, standby_ages) = tokio::join!(
-            ask_all(&*state, busy, |node| self.remote.incoming_volumes(node)),
-            ask_all(&*state, standbys, |node| self.remote.standby_ages(node))
+            ask_all(&state, busy, |node| self.remote.incoming_volumes(node)),
+            ask_all(&state, standbys, |node| self.remote.standby_ages(node))
         );
-        Ok(with_progress(&*state, &Live { progress, standby_ages }))
+        Ok(with_progress(&state, &Live { progress, standby_ages }))
     }
 
     /// Removes a volume of this node. Tasks then no longer wait for its data.
@@ -71,11 +74,12 @@ impl Backend {
     /// # Errors
     /// When the managers cannot say which ones are needed. Nothing is removed then.
     pub async fn prune_volumes(&self, names: Vec<String>) -> Result<(Vec<String>, u64), BackendError> {
-        let named = |names: &[String]| Vec::from_iter(names.iter().filter(|name| !is_anonymous(name)).cloned());
+        let named = |names: &[String]| names.iter().filter(|name| !is_anonymous(name)).cloned().collect::<Vec<_>>();
         let asked = named(&names);
-        let needed =
-            BTreeSet::from_iter(if asked.is_empty() { asked } else { self.swarm.needed_volumes(asked).await? });
-        let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+        let needed: BTreeSet<_> =
+            (if asked.is_empty() { asked } else { self.swarm.needed_volumes(asked).await? }).into_iter().collect();
+        let mut deleted = Vec::new();
+        let mut reclaimed = 0;
         for name in names.into_iter().filter(|name| !needed.contains(name)) {
             if self.engine.volume(&name).await.is_ok_and(|volume| is_folder(&volume)) {
                 continue;
@@ -104,7 +108,7 @@ fn is_folder(volume: &Volume) -> bool {
 
 /// The answers of those nodes that give one at once.
 async fn ask_all<T, F: Future<Output = Result<T, RemoteError>>>(
-    state: &dyn ClusterState,
+    state: &View,
     mut nodes: BTreeSet<NodeId>,
     ask: impl Fn(NodeId) -> F,
 ) -> BTreeMap<NodeId, T> {
@@ -114,17 +118,17 @@ async fn ask_all<T, F: Future<Output = Result<T, RemoteError>>>(
 }
 
 /// The named volumes of all nodes, by name; the current copies first.
-pub fn copies(state: &dyn ClusterState) -> Vec<VolumeCopy> {
+pub fn copies(state: &View) -> Vec<VolumeCopy> {
     with_progress(state, &Live::default())
 }
 
-fn with_progress(state: &dyn ClusterState, live: &Live) -> Vec<VolumeCopy> {
+fn with_progress(state: &View, live: &Live) -> Vec<VolumeCopy> {
     let records = state.volumes();
     // The sealed copies of a move are not listed beside their record.
     let places = |record: &ClusterVolume| {
         let sealed = record.leftovers.iter().map(|left| left.node).chain(record.moving.iter().map(|moving| moving.to));
         let sealed = sealed.chain(record.recovery.iter().filter_map(|recovery| recovery.to));
-        Vec::from_iter(sealed.chain([record.owner]).map(|node| ClusterVolume::path(record.name(), node)))
+        sealed.chain([record.owner]).map(|node| ClusterVolume::path(record.name(), node)).collect::<Vec<_>>()
     };
     let paths: BTreeSet<String> = records.iter().flat_map(|record| places(record)).collect();
     let recorded: BTreeSet<&str> = records.iter().map(|record| record.name()).collect();
@@ -143,13 +147,13 @@ fn with_progress(state: &dyn ClusterState, live: &Live) -> Vec<VolumeCopy> {
     copies
 }
 
-fn of_record(state: &dyn ClusterState, record: &ClusterVolume, live: &Live) -> VolumeCopy {
+fn of_record(state: &View, record: &ClusterVolume, live: &Live) -> VolumeCopy {
     let condition = match state.node(record.owner) {
         Some(node) if node.state != NodeState::Ready => CopyState::Unavailable,
         Some(node) if record.may_be_empty || !node.description.lacks_volume(record.name()) => CopyState::Current,
         Some(_) | None => CopyState::Lost,
     };
-    let services = BTreeSet::from_iter(record.users.iter().map(|user| user.service.clone()));
+    let services: BTreeSet<_> = record.users.iter().map(|user| user.service.clone()).collect();
     let progress = |node: NodeId| live.progress.get(&node)?.get(record.name()).copied();
     let hostname = |node| state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
     VolumeCopy {
@@ -177,7 +181,7 @@ fn of_record(state: &dyn ClusterState, record: &ClusterVolume, live: &Live) -> V
     }
 }
 
-fn standby_status(state: &dyn ClusterState, record: &ClusterVolume, standby: &Standby, live: &Live) -> StandbyStatus {
+fn standby_status(state: &View, record: &ClusterVolume, standby: &Standby, live: &Live) -> StandbyStatus {
     let Some(node) = state.node(standby.node) else {
         return StandbyStatus { error: "its node was removed".into(), ..StandbyStatus::default() };
     };
@@ -194,10 +198,11 @@ fn standby_status(state: &dyn ClusterState, record: &ClusterVolume, standby: &St
 }
 
 fn backup_status(record: &ClusterVolume, progress: Option<MoveProgress>) -> Option<BackupStatus> {
-    let (schedule, is_running) = (record.protection().schedule, record.backup_run.is_some());
+    let schedule = record.protection().schedule;
+    let is_running = record.backup_run.is_some();
     let history = record.backups.clone().unwrap_or_default();
     let error = history.failure.map(|failure| failure.reason).unwrap_or_default();
-    let progress = progress.filter(|_| is_running);
+    let progress = if is_running { progress } else { None };
     let status = BackupStatus { schedule, last: history.last, error, damage: history.damage, is_running, progress };
     (status != BackupStatus::default()).then_some(status)
 }

@@ -42,14 +42,17 @@ fn translate(text: &str, flags: &Settings) -> Result<DaemonJson, Vec<String>> {
     };
     let given = serde_json::to_value(flags).expect("settings are plain data");
     let mut read = DaemonJson::default();
-    let (mut problems, mut unknown, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut unknown = Vec::new();
+    let mut conflicts = Vec::new();
     for (key, value) in &content {
         match meaning(key, value) {
             Meaning::Setting(name, value) => {
                 if let Some(flag) = given.get(name).filter(|flag| is_given(flag) && **flag != value) {
                     conflicts.push(format!("{key}: (from flag: {}, from file: {})", shown(flag), shown(&value)));
                 }
-                match serde_json::from_value::<Settings>(Value::Object(Map::from_iter([(name.to_owned(), value)]))) {
+                let alone: Map<_, _> = [(name.to_owned(), value)].into_iter().collect();
+                match serde_json::from_value::<Settings>(Value::Object(alone)) {
                     Ok(one) => read.settings = std::mem::take(&mut read.settings).over(one),
                     Err(error) => problems.push(format!("{key}: {error}")),
                 }

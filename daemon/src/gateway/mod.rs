@@ -15,7 +15,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_agent::gateway::Gateway;
 use skep_backend::gateway::ProcessError;
-use skep_engine::history::History;
+use skep_engine::history::{History, LoadKey};
 use skep_engine::runtime::detached_cgroup;
 use skep_gateway::client::Client;
 use skep_proto::labels::STACK_LABEL;
@@ -46,7 +46,8 @@ pub(crate) struct NodeGateway {
 
 impl NodeGateway {
     pub fn new(config: &Config, network: Arc<ClusterNetwork>) -> Self {
-        let (dir, cgroup_parent) = (config.root.join("gateway"), config.cgroup_parent.clone());
+        let dir = config.root.join("gateway");
+        let cgroup_parent = config.cgroup_parent.clone();
         // Any other file is another build, whose fixes of HTTP and TLS must take effect.
         let program = fs::metadata("/proc/self/exe").map(|file| format!("{:x}.{:x}", file.ino(), file.mtime()));
         let logs = dir.clone();
@@ -72,7 +73,8 @@ impl NodeGateway {
     fn count(&self, usage: &RouteUsage) {
         if let Some(((history, node), service)) = self.history.as_ref().zip(self.orders.services.get(&usage.service)) {
             let stack = service.labels.get(STACK_LABEL).cloned().unwrap_or_default();
-            history.record_requests((node.to_string(), stack, service.name.clone()), &usage.counts);
+            let key = LoadKey { node_id: node.to_string(), stack, service: service.name.clone() };
+            history.record_requests(key, &usage.counts);
         }
     }
 }
@@ -82,8 +84,8 @@ impl Gateway for NodeGateway {
     async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let applied = self.client.apply(orders, view).await;
         // A port that another program has is not opened for it.
-        let ports =
-            Vec::from_iter(orders.settings.iter().flat_map(|settings| [settings.http_port, settings.https_port]));
+        let ports: Vec<_> =
+            orders.settings.iter().flat_map(|settings| [settings.http_port, settings.https_port]).collect();
         if applied.is_ok() && ports != self.ports {
             self.ports.clone_from(&ports);
             self.network.layer().open_ports(ports).await;

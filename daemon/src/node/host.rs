@@ -9,11 +9,12 @@ use async_trait::async_trait;
 use rustix::net::sockopt;
 use skep_agent::executor::files::Files;
 use skep_agent::gateway::Gateway;
-use skep_backend::protection::Repositories;
-use skep_backend::stacks::PinImages;
+use skep_backend::repositories::Repositories;
+use skep_control::stacks::PinImages;
 use skep_identity::{Dialer, TcpDialer};
 use skep_io::task::erase;
 use skep_io::thread::Workers;
+use skep_manager::Duties;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::{Disk, Folder};
 use skep_manager::rpc::tunnel::Tunnel;
@@ -58,6 +59,10 @@ impl Host for NodeServices {
 
     fn image_pins(&self) -> Arc<dyn PinImages> {
         self.image_pins.clone()
+    }
+
+    fn duties(&self) -> Arc<dyn Duties> {
+        self.duties.clone()
     }
 
     fn repositories(&self) -> Arc<dyn Repositories> {

@@ -14,10 +14,11 @@ use skep_agent::executor::files::Files;
 use skep_agent::network::Network;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::streams::StreamService;
-use skep_backend::protection::Repositories;
-use skep_backend::stacks::PinImages;
+use skep_backend::repositories::Repositories;
+use skep_control::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
 use skep_io::thread::Workers;
+use skep_manager::Duties;
 use skep_manager::dispatcher::Timing;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
@@ -55,6 +56,8 @@ pub trait Host: Send + Sync + 'static {
     }
 
     fn image_pins(&self) -> Arc<dyn PinImages>;
+
+    fn duties(&self) -> Arc<dyn Duties>;
 
     fn repositories(&self) -> Arc<dyn Repositories>;
 

@@ -6,9 +6,12 @@
 //!
 //! | certificate | `swarm.json` | then |
 //! |---|---|---|
-//! | manager | no Raft id | request one, save it, start |
+//! | manager | no Raft id | request one, create the Raft directory, save the id, start |
 //! | manager | a Raft id | start with it; also after the disk with its log failed |
 //! | worker | a Raft id | stop, delete the id, remove the Raft directory |
+//!
+//! A Raft id is saved only while the directory has its keys, also by `swarm init`, a restore and `--force-new-cluster`.
+//! So an id without them means that the directory was lost.
 //!
 //! While the cluster is locked, this module also keeps the node's TLS key sealed.
 
@@ -21,13 +24,13 @@ use anyhow::Context;
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, MutexGuard};
 use skep_agent::session::SessionStatus;
-use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
 use skep_io::task::boxed;
 use skep_manager::raft::config::Config as RaftConfig;
-use skep_manager::raft::keys::UnlockKey;
+use skep_manager::raft::keys::{DataKeys, UnlockKey};
 use skep_manager::rpc::inlet::Inlet;
 use skep_manager::{Config as ManagerConfig, Manager, ManagerDeps, NewCluster, Ways, ca, membership};
+use skep_proto::ControlError;
 use skep_proto::model::NodeRole;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -60,12 +63,14 @@ pub struct ManagerRole {
 impl ManagerRole {
     pub fn new(
         root: &Path,
-        (connector, ways): (Connector, Ways),
+        connector: Connector,
+        ways: Ways,
         disk: Disk,
         host: Arc<dyn Host>,
         saved: SavedMembership,
     ) -> Self {
-        let (saved, manager) = (Mutex::new(saved), ArcSwapOption::empty());
+        let saved = Mutex::new(saved);
+        let manager = ArcSwapOption::empty();
         Self {
             root: root.to_owned(),
             connector,
@@ -86,9 +91,9 @@ impl ManagerRole {
 
     /// Why [`Self::manager`] is `None`.
     pub fn absence(&self) -> ControlError {
-        match self.failure.load_full().filter(|_| self.is_manager_by_certificate()) {
-            Some(reason) => ControlError::ManagerStopped(reason.to_string()),
-            None => ControlError::NotManager,
+        match self.failure.load_full() {
+            Some(reason) if self.is_manager_by_certificate() => ControlError::ManagerStopped(reason.to_string()),
+            _ => ControlError::NotManager,
         }
     }
 
@@ -130,9 +135,21 @@ impl ManagerRole {
 
     async fn start_new(&self, number: u64) -> anyhow::Result<()> {
         // The files of an earlier membership have another Raft id.
-        remove_dir(&self.root.join("raft"))?;
+        self.update_saved(|saved| saved.raft_id = None)?;
+        self.create_raft_dir(number)?;
         self.update_saved(|saved| saved.raft_id = Some(number))?;
         self.start(number, None, None).await
+    }
+
+    /// Replaces the Raft directory by one that has only new keys.
+    fn create_raft_dir(&self, number: u64) -> anyhow::Result<()> {
+        let dir = self.root.join("raft");
+        remove_dir(&dir)?;
+        let cluster = self.connector.live().identity().cluster;
+        let mut raft = RaftConfig::new(number, cluster.0.to_be_bytes());
+        let disk = self.host.open_raft(&dir, &mut raft).with_context(|| format!("cannot use {}", dir.display()))?;
+        DataKeys::open(&*disk, None)?;
+        Ok(())
     }
 
     async fn request_raft_id(&self, managers: &[SocketAddr]) -> anyhow::Result<u64> {
@@ -162,6 +179,9 @@ impl ManagerRole {
         new_cluster: Option<NewCluster>,
         unlock: Option<UnlockKey>,
     ) -> anyhow::Result<()> {
+        if new_cluster.is_none() {
+            check_raft_dir(&self.root.join("raft"))?;
+        }
         let SavedMembership { listen, advertise, .. } = self.saved();
         let identity = self.connector.live().identity();
         // For a new cluster a wrong address is an error. An existing manager also starts while its link is down.
@@ -186,7 +206,7 @@ impl ManagerRole {
             connector: self.connector.clone(),
             clock: self.host.clock(),
             remote: |streams| Arc::new(skep_docker::HttpEngines::new(streams)),
-            stacks: crate::stacks::parts(self.host.image_pins()),
+            stacks: crate::stacks::parts(self.host.image_pins(), self.host.duties()),
             repositories: self.host.repositories(),
             acme: self.host.acme(),
             way_in: Arc::new(skep_gateway::way_in::Client::default()),
@@ -199,7 +219,8 @@ impl ManagerRole {
 
     /// Restarts a manager whose log could not be written, from what is on disk: all writes that it acknowledged.
     async fn restart(&self, manager: Arc<Manager>) -> anyhow::Result<()> {
-        let (number, reason) = (manager.raft_id(), manager.disk_failure().unwrap_or_default());
+        let number = manager.raft_id();
+        let reason = manager.disk_failure().unwrap_or_default();
         tracing::error!(reason, "cannot write the Raft log; the manager restarts shortly");
         self.failure.store(Some(Arc::new(format!("it cannot write its log: {reason}"))));
         drop(manager);
@@ -284,8 +305,12 @@ impl ManagerRole {
     /// Issues this manager a certificate with the root key in its own state, if its present one is not valid now. After
     /// all managers were off for long, they could not otherwise connect to elect the leader that renews certificates.
     fn replace_invalid_certificate(&self, manager: &Manager) -> anyhow::Result<()> {
-        let (live, now) = (self.connector.live(), self.connector.live().now());
-        let Some(cluster) = manager.cluster().filter(|_| !live.current().validity.contains(now)) else { return Ok(()) };
+        let live = self.connector.live();
+        let now = self.connector.live().now();
+        let Some(cluster) = manager.cluster() else { return Ok(()) };
+        if live.current().validity.contains(now) {
+            return Ok(());
+        }
         let new = ca::manager_credentials(&cluster, Some(live.identity().node), now, &mut rand::rng())?;
         self.disk.save(&new)?;
         tracing::warn!("this manager's certificate was not valid at the present time, and is replaced");
@@ -342,6 +367,20 @@ impl ManagerRole {
     }
 }
 
+/// Refuses the lost directory of a saved Raft id. With an empty log, the manager could vote twice in a term, or help to
+/// elect a leader that lacks acknowledged entries.
+pub fn check_raft_dir(dir: &Path) -> anyhow::Result<()> {
+    let has_keys = dir.join("keys").try_exists().with_context(|| format!("cannot use {}", dir.display()))?;
+    anyhow::ensure!(
+        has_keys,
+        "the raft log is damaged: {} is gone, or has lost its file `keys`. Acknowledged writes may be lost on this \
+         manager, so it does not start. Remove it on another manager (`skep node demote NODE`, `skep node rm NODE`), \
+         let it leave with --force, and join it again. If no other manager is left, restore a backup",
+        dir.display()
+    );
+    Ok(())
+}
+
 /// Removes a directory, if it exists.
 pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_dir_all(path) {
@@ -349,5 +388,24 @@ pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
             Err(error).with_context(|| format!("removing {}", path.display()))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_manager::raft::disk::Folder;
+
+    use super::*;
+
+    #[test]
+    fn a_removed_or_emptied_raft_directory_is_refused_and_one_without_a_log_yet_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("raft");
+        let refusal = || check_raft_dir(&dir).unwrap_err().to_string();
+        assert!(refusal().starts_with("the raft log is damaged"));
+        let folder = Folder::open(&dir).unwrap();
+        assert!(refusal().starts_with("the raft log is damaged"));
+        DataKeys::open(&folder, None).unwrap();
+        check_raft_dir(&dir).unwrap();
     }
 }

@@ -14,13 +14,14 @@ use skep_agent::managers::{ManagerAccess, Managers};
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
 use skep_agent::{Agent, AgentDeps, state};
-use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
+use skep_control::{ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
 use skep_io::task::{boxed, erase};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::rpc::detour::{Detours, KnownManager};
 use skep_manager::rpc::inlet::Inlet;
 use skep_manager::{Manager, NewCluster, Ways};
+use skep_proto::ControlError;
 use skep_proto::model::node::Departure;
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
 use skep_volumes::moves::Mover;
@@ -82,8 +83,7 @@ impl Member {
         let dialer = ManagerDialer { inlet: Inlet::new(saved.advertise), network: detours.clone() };
         let ways = Ways { direct, inlet: dialer.inlet.clone(), tunnel: host.tunnel() };
         let connector = Connector::new(live, Arc::new(dialer));
-        let connections = (connector.clone(), ways);
-        let role = Arc::new(ManagerRole::new(root, connections, disk.clone(), Arc::clone(host), saved));
+        let role = Arc::new(ManagerRole::new(root, connector.clone(), ways, disk.clone(), Arc::clone(host), saved));
         role.resume(new_cluster, unlock).await?;
         // Before the agent starts the stored tasks, whose replacements may run elsewhere.
         if let Some(manager) = role.manager()
@@ -92,7 +92,8 @@ impl Member {
             role.stop().await;
             return Err(Removed { by }.into());
         }
-        let member = Self::around(Arc::clone(&role), root, host, managers, (connector, disk, &detours), joins).await;
+        let access = Access { connector, disk, detours: &detours };
+        let member = Self::around(Arc::clone(&role), root, host, managers, access, joins).await;
         if member.is_err() {
             // The next attempt needs the manager's port and files.
             role.stop().await;
@@ -106,7 +107,7 @@ impl Member {
         root: &Path,
         host: &Arc<dyn Host>,
         managers: &Managers,
-        (connector, disk, detours): (Connector, Disk, &Detours),
+        Access { connector, disk, detours }: Access<'_>,
         joins: bool,
     ) -> anyhow::Result<Self> {
         let identity = connector.live().identity();
@@ -119,7 +120,7 @@ impl Member {
         let stop = CancellationToken::new();
         let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
         let describe = watch::Sender::new(initial);
-        let (agent, mover, (protector, leases)) =
+        let StartedAgent { agent, mover, protector, leases } =
             start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
         let session = agent.status();
         detours.follow(other_managers(identity.node, &agent));
@@ -135,7 +136,8 @@ impl Member {
         let floating = Floating::new(connector.clone(), session.clone(), Arc::clone(agent.desired()));
         parts.spawn(erase(floating.run(stop.clone())));
         parts.spawn(erase(announce_trust(connector.live().clone(), describe.clone(), stop.clone())));
-        let (live, data_path) = (connector.live().clone(), saved.data_path);
+        let live = connector.live().clone();
+        let data_path = saved.data_path;
         let inlet = role.inlet();
         let membership = Membership {
             live,
@@ -330,13 +332,29 @@ fn seeds(saved: &SavedMembership) -> Vec<SocketAddr> {
 /// The managers that the agent knows, without this node's own.
 fn other_managers(own: NodeId, agent: &Agent) -> impl Fn() -> Vec<KnownManager> + use<> {
     // Weak, since connectors outlive the membership, and the agent's database must not.
-    let (session, desired) = (agent.status(), Arc::downgrade(agent.desired()));
+    let session = agent.status();
+    let desired = Arc::downgrade(agent.desired());
     move || {
         let view = desired.upgrade().map(|desired| desired.view()).unwrap_or_default();
-        let others = Vec::from_iter(session.borrow().managers.iter().filter(|manager| manager.node != own).cloned());
+        let others: Vec<_> = session.borrow().managers.iter().filter(|manager| manager.node != own).cloned().collect();
         let index = |node| view.peers.get(&node).map(|peer| peer.index);
         others.iter().map(|manager| KnownManager { address: manager.address, index: index(manager.node) }).collect()
     }
+}
+
+/// How a member reaches other nodes and its stored credentials.
+struct Access<'a> {
+    connector: Connector,
+    disk: Disk,
+    detours: &'a Detours,
+}
+
+/// The running agent, and the workers for volumes, which do not run yet.
+struct StartedAgent {
+    agent: Agent,
+    mover: Mover,
+    protector: Protector,
+    leases: Remembered,
 }
 
 fn start_agent(
@@ -346,7 +364,7 @@ fn start_agent(
     saved: &SavedMembership,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
-) -> anyhow::Result<(Agent, Mover, (Protector, Remembered))> {
+) -> anyhow::Result<StartedAgent> {
     let node = connector.live().identity().node;
     let facts = describe.borrow().clone();
     let files = Files::default();
@@ -366,11 +384,13 @@ fn start_agent(
     };
     let mut agent = Agent::start(node, seeds(saved), state, deps, stop);
     agent.keep_gateway(gateway, Arc::clone(&executor), describe.clone());
-    let (orders, leader) = (agent.desired().volumes(), Arc::new(LeaseClient::new(connector.clone(), agent.status())));
+    let orders = agent.desired().volumes();
+    let leader = Arc::new(LeaseClient::new(connector.clone(), agent.status()));
     let mover =
         Mover { store: volumes, executor: Arc::clone(&executor), orders: orders.clone(), describe: describe.clone() };
     let leases = Remembered::load(root.join("state").join("leases"), commits);
-    Ok((agent, mover, (Protector { store: copies, leader, executor, orders, describe }, leases)))
+    let protector = Protector { store: copies, leader, executor, orders, describe };
+    Ok(StartedAgent { agent, mover, protector, leases })
 }
 
 /// Reports which root the node's certificate was issued by, each time it is renewed.

@@ -29,13 +29,15 @@ use rustix::fs::RenameFlags;
 use rustls::ServerConfig;
 use saved::SavedMembership;
 use skep_agent::managers::{ManagerAccess, Managers};
-use skep_backend::control::{ControlError, ControlPlane, InitRequest, JoinRequest, LocalState, Swarm, SwarmStatus};
+use skep_backend::swarm::{InitRequest, JoinRequest};
+use skep_control::{ControlPlane, LocalState, Swarm, SwarmStatus};
 use skep_identity::{Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal};
 use skep_io::backoff::Backoff;
 use skep_manager::lock::{self, Guard};
 use skep_manager::raft::keys::{KeyError, UnlockKey};
 use skep_manager::{Manager, NewCluster, ca, control};
 use skep_network::config::ENCRYPTED_PORT;
+use skep_proto::ControlError;
 use skep_proto::model::node::{Departure, ManagerMembership};
 use skep_proto::model::{
     Annotations, Clock, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,
@@ -116,7 +118,9 @@ impl NodeSwarm {
 
     async fn resume_or_record(&self) {
         let text = self.try_resume(None).await.err().map(|error| Arc::new(skep_proto::chain(error.as_ref())));
-        if let Some(error) = text.as_ref().filter(|_| text != self.error.load_full()) {
+        if let Some(error) = text.as_ref()
+            && text != self.error.load_full()
+        {
             tracing::error!(%error, "the node cannot go on in its cluster, and tries again");
         }
         self.error.store(text);
@@ -351,7 +355,10 @@ impl NodeSwarm {
         unlock: Option<UnlockKey>,
     ) -> anyhow::Result<NodeId> {
         let credentials = self.disk.load()?.context("the node's certificate is missing")?;
-        let (dir, new) = (self.config.root.join("raft"), self.config.root.join("raft.new"));
+        let dir = self.config.root.join("raft");
+        let new = self.config.root.join("raft.new");
+        // Opening a lost directory would give it new keys, and so hide the loss.
+        manager_role::check_raft_dir(&dir)?;
         manager_role::remove_dir(&new)?;
         let identity = credentials.identity;
         let config = skep_manager::Config {

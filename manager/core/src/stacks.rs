@@ -1,14 +1,27 @@
 //! Settles a stack: plans, executes the steps, and plans again. The leader and the tests both use [`settle`], and
 //! differ only in the [`Executor`].
+//!
+//! 1. The planner of the stack plans. A plan without steps ends the round.
+//! 2. The steps are executed in their order. Neighbouring steps that are independent may run at the same time.
+//! 3. If any step has succeeded, the stack is planned again.
+//! 4. If none has, the refusals are reported, and the stack is tried again after a pause.
+//!
+//! Guarantees:
+//! - A refusal is reported only when no other step succeeds, because another step may remove its cause. Transient
+//!   errors, such as a change of the leader, are never reported.
+//! - A round has a limited number of plans, so it ends even if the stack never settles.
+
+mod planner;
 
 use std::mem::discriminant;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use skep_cluster::ControlError;
-use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, Step};
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
+
+pub use self::planner::*;
 
 /// Pause after a plan of which no step succeeded.
 const RETRY: Duration = Duration::from_secs(2);
@@ -82,7 +95,8 @@ async fn report(executor: &mut impl Executor, failures: Vec<Failure>) {
 /// Executes a plan. If no step succeeds, it fails with the refusals that are not transient.
 async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Vec<Failure>> {
     let StackPlan { actions, resolve, .. } = plan;
-    let (mut has_progress, mut failures) = (false, Vec::new());
+    let mut has_progress = false;
+    let mut failures = Vec::new();
     let mut actions = actions.into_iter().peekable();
     while let Some(first) = actions.next() {
         let mut together = vec![first];

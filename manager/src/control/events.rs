@@ -35,10 +35,11 @@ fn between(old: &State, new: &State, changes: &Changes) -> Vec<Event> {
     let touched: BTreeSet<(Kind, u128)> =
         changes.iter().flat_map(|touched| &touched.objects).map(|object| (object.kind, object.id)).collect();
     let authors = changes.iter().flat_map(|touched| &touched.authors);
-    let authors: BTreeMap<(Kind, u128), &String> = authors.map(|(kind, id, author)| ((*kind, *id), author)).collect();
+    let authors: BTreeMap<(Kind, u128), &String> =
+        authors.map(|author| ((author.kind, author.id), &author.name)).collect();
     let event = |(kind, id)| {
         let event = of_object(old, new, kind, id)?;
-        let author = authors.get(&(kind, id)).filter(|_| event.is_requested);
+        let author = if event.is_requested { authors.get(&(kind, id)) } else { None };
         Some(Event { author: author.map(|author| (*author).clone()).unwrap_or_default(), ..event })
     };
     touched.into_iter().filter_map(event).collect()
@@ -68,42 +69,48 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
     let found = match kind {
         Kind::Service => {
             let of = |table: &Table<Service>| table.by_raw_id(id).filter(|s| !s.pending_delete).cloned();
-            let change = Change::between(of(old.services()), of(new.services()))?;
+            let change = ObjectChange::between(of(old.services()), of(new.services()))?;
             let name = |s: &Service| s.spec.annotations.name.clone();
             let is_requested = change.is_requested(|old, new| old.spec != new.spec);
-            if let Change::Updated(old, new) = &change {
+            if let ObjectChange::Updated(old, new) = &change {
                 changed = changed_parts(&old.spec, &new.spec);
             }
             (EventKind::Service, change.action(), change.attributes(name, service_update), shown(&change), is_requested)
         }
         Kind::Network => {
             let of = |table: &Table<Network>| table.by_raw_id(id).filter(|n| !n.pending_delete).cloned();
-            let change = Change::between(of(old.networks()), of(new.networks()))?;
+            let change = ObjectChange::between(of(old.networks()), of(new.networks()))?;
             let name = |n: &Network| n.spec.annotations.name.clone();
             let is_requested = change.is_requested(|old, new| old.spec != new.spec);
             let attributes = change.attributes(name, |_, _| Vec::new());
             (EventKind::Network, change.action(), attributes, shown(&change), is_requested)
         }
         Kind::Node => {
-            let change = Change::between(old.nodes().by_raw_id(id).cloned(), new.nodes().by_raw_id(id).cloned())?;
+            let change = ObjectChange::between(old.nodes().by_raw_id(id).cloned(), new.nodes().by_raw_id(id).cloned())?;
             let name = |n: &Node| n.description.hostname.clone();
             // A node is created when it joins, which somebody did there.
             let is_requested = change.is_requested(|old, new| old.spec != new.spec);
             (EventKind::Node, change.action(), change.attributes(name, node_update), shown(&change), is_requested)
         }
         Kind::Secret => {
-            let change = Change::between(old.secrets().by_raw_id(id).cloned(), new.secrets().by_raw_id(id).cloned())?;
+            let change =
+                ObjectChange::between(old.secrets().by_raw_id(id).cloned(), new.secrets().by_raw_id(id).cloned())?;
             let name = |s: &skep_proto::model::Secret| s.spec.annotations.name.clone();
             (EventKind::Secret, change.action(), change.attributes(name, |_, _| Vec::new()), shown(&change), true)
         }
         Kind::Config => {
-            let change = Change::between(old.configs().by_raw_id(id).cloned(), new.configs().by_raw_id(id).cloned())?;
+            let change =
+                ObjectChange::between(old.configs().by_raw_id(id).cloned(), new.configs().by_raw_id(id).cloned())?;
             let name = |c: &skep_proto::model::Config| c.spec.annotations.name.clone();
             (EventKind::Config, change.action(), change.attributes(name, |_, _| Vec::new()), shown(&change), true)
         }
         Kind::ClusterVolume => {
-            let (old, new) = (old.volumes().by_raw_id(id)?, new.volumes().by_raw_id(id)?);
-            let recovery = old.recovery.as_ref().filter(|_| new.recovery.is_none() && old.owner != new.owner)?;
+            let old = old.volumes().by_raw_id(id)?;
+            let new = new.volumes().by_raw_id(id)?;
+            let recovery = old.recovery.as_ref()?;
+            if new.recovery.is_some() || old.owner == new.owner {
+                return None;
+            }
             let attributes = [("node.old", &old.owner_name), ("node.new", &new.owner_name)];
             let attributes = attributes.map(|(key, node)| (key.to_owned(), node.clone())).into();
             let action = if recovery.origin.is_some() { "restore" } else { "failover" };
@@ -124,17 +131,21 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
     })
 }
 
-/// A changed property: its name, its value before and after.
-type Difference = (&'static str, Option<String>, Option<String>);
+/// A property of an object, with its values before and after an update.
+struct Difference {
+    what: &'static str,
+    old: Option<String>,
+    new: Option<String>,
+}
 
 /// What happened to an object.
-enum Change<T> {
+enum ObjectChange<T> {
     Created(Arc<T>),
     Updated(Arc<T>, Arc<T>),
     Removed(Arc<T>),
 }
 
-impl<T: Object> Change<T> {
+impl<T: Object> ObjectChange<T> {
     /// `None` if nothing of the object changed, or only the reason why its tasks wait.
     fn between(old: Option<Arc<T>>, new: Option<Arc<T>>) -> Option<Self> {
         match (old, new) {
@@ -171,7 +182,7 @@ impl<T: Object> Change<T> {
             Self::Updated(old, new) => (new, update(old, new)),
         };
         let mut attributes = BTreeMap::from([("name".to_owned(), name(object))]);
-        for (what, old, new) in differences.into_iter().filter(|(_, old, new)| old != new) {
+        for Difference { what, old, new } in differences.into_iter().filter(|one| one.old != one.new) {
             attributes.extend(old.map(|value| (format!("{what}.old"), value)));
             attributes.extend(new.map(|value| (format!("{what}.new"), value)));
         }
@@ -179,9 +190,9 @@ impl<T: Object> Change<T> {
     }
 }
 
-fn shown<T: Object>(change: &Change<T>) -> String {
+fn shown<T: Object>(change: &ObjectChange<T>) -> String {
     match change {
-        Change::Created(object) | Change::Updated(_, object) | Change::Removed(object) => {
+        ObjectChange::Created(object) | ObjectChange::Updated(_, object) | ObjectChange::Removed(object) => {
             skep_proto::model::ServiceId(object.id().into().0).to_string()
         }
     }
@@ -195,11 +206,12 @@ fn service_update(old: &Service, new: &Service) -> Vec<Difference> {
     };
     let image = |s: &Service| s.spec.task.containers.first().map(|c| c.image.clone());
     let state = |s: &Service| s.update_status.as_ref().map(|u| u.state.word().to_owned());
+    let decision = if new.decision == old.decision { None } else { new.decision.as_ref().map(|d| d.text.clone()) };
     vec![
-        ("image", image(old), image(new)),
-        ("replicas", replicas(old), replicas(new)),
-        ("updatestate", state(old), state(new)),
-        ("decision", None, new.decision.as_ref().filter(|_| new.decision != old.decision).map(|d| d.text.clone())),
+        Difference { what: "image", old: image(old), new: image(new) },
+        Difference { what: "replicas", old: replicas(old), new: replicas(new) },
+        Difference { what: "updatestate", old: state(old), new: state(new) },
+        Difference { what: "decision", old: None, new: decision },
     ]
 }
 
@@ -219,12 +231,12 @@ fn node_update(old: &Node, new: &Node) -> Vec<Difference> {
         NodeState::Ready => "ready",
         NodeState::Disconnected => "disconnected",
     };
-    let words = [
-        ("availability", availability(old), availability(new)),
-        ("role", role(old), role(new)),
-        ("state", state(old), state(new)),
-    ];
-    words.into_iter().map(|(what, old, new)| (what, Some(old.to_owned()), Some(new.to_owned()))).collect()
+    let words = |what, old: &str, new: &str| Difference { what, old: Some(old.to_owned()), new: Some(new.to_owned()) };
+    vec![
+        words("availability", availability(old), availability(new)),
+        words("role", role(old), role(new)),
+        words("state", state(old), state(new)),
+    ]
 }
 
 #[cfg(test)]
@@ -297,7 +309,8 @@ mod tests {
         let scaled = attributes(&[("name", "web"), ("replicas.old", "1"), ("replicas.new", "3")]);
         assert_eq!(events_since(&world, &before), [("service".into(), "update".into(), scaled)]);
 
-        let (before, node) = (world.view(), world.view().nodes().values().next().unwrap().id);
+        let before = world.view();
+        let node = world.view().nodes().values().next().unwrap().id;
         world.update_node(node, |n| n.spec.availability = Availability::Drain);
         let drained = attributes(&[("name", "n1"), ("availability.old", "active"), ("availability.new", "drain")]);
         assert_eq!(events_since(&world, &before), [("node".into(), "update".into(), drained)]);

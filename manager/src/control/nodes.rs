@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_backend::control::{ControlError, ManagerStatus, NodeStatus, NodeTls};
+use skep_backend::swarm::{ManagerStatus, NodeStatus, NodeTls};
 use skep_core::volumes::{choice, moves};
+use skep_proto::ControlError;
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::{Availability, Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
 
@@ -28,7 +29,8 @@ impl Control {
         let node = find(&state, reference)?;
         self.readings.nodes.note([&node]);
         let statuses: BTreeMap<NodeId, ManagerStatus> = self.parts.membership.statuses().await;
-        let (manager, tls) = (statuses.get(&node.id).copied(), tls(&state, &node));
+        let manager = statuses.get(&node.id).copied();
+        let tls = tls(&state, &node);
         Ok(NodeStatus { manager, tls, node: reachability::with_reachability(&node, &state) })
     }
 

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::control::ControlError;
-use skep_backend::protection::{LocatedVolumes, PointWork, Protect};
+use skep_control::protection::{PointWork, Protect};
 use skep_core::volumes::moves::request::MoveError;
+use skep_core::volumes::parts::LocatedVolumes;
 use skep_core::volumes::protection::{
     self, ProtectionError, backups, labels, last_backups, recovery, restored, retirement, targets,
 };
 use skep_identity::recovery::RecoveryPassword;
+use skep_proto::ControlError;
 use skep_proto::model::Labels;
 use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,
@@ -140,7 +141,8 @@ impl Protect for Control {
 impl Control {
     /// The successor is tried under the name that no schedule uses.
     async fn replace_target(&self, state: &State, new: NewTarget) -> Result<Confidential, ControlError> {
-        let (name, retired) = (new.name.clone(), new.retire_as.clone());
+        let name = new.name.clone();
+        let retired = new.retire_as.clone();
         let successor = NewTarget { name: retired.clone(), retire_as: String::new(), ..new };
         retirement::check_successor(state, &name, &retired).map_err(to_control_error)?;
         retirement::check_apart(state, &describe(state, &successor)?).map_err(to_control_error)?;
@@ -157,7 +159,7 @@ impl Control {
         let has_stayed =
             targets::find(before, &target.name).is_ok_and(|known| targets::is_same_place(&known.place, &target.place));
         let mut missing = BTreeSet::new();
-        for (repository, id) in last_backups::in_target(before, &target.name) {
+        for last_backups::LastBackup { repository, id } in last_backups::in_target(before, &target.name) {
             let access = targets::access_to(before, target, &repository).map_err(to_control_error)?;
             let listed = self.parts.repositories.list(&access, &id).await;
             if !listed.map_or(has_stayed, |catalog| catalog.backups.iter().any(|backup| backup.id == id)) {
@@ -197,7 +199,10 @@ fn repository(state: &State, volume: Option<&str>, target: &str) -> Result<Repos
         Some(name) => (repository_of(name), state.volumes_named(name).first().map(|v| backups::target_of(state, v))),
         None => (STATE_REPOSITORY.into(), state.cluster().and_then(|c| Some(c.state_backups.as_ref()?.target.clone()))),
     };
-    let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
+    let target = match usual {
+        Some(usual) if target.is_empty() => usual,
+        _ => target.to_owned(),
+    };
     targets::access(state, &target, &path).map_err(to_control_error)
 }
 

@@ -3,13 +3,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_backend::control::ControlError;
 use skep_backend::usage::{EndpointUsage, NetworkUsage, ServiceUsage};
+use skep_proto::ControlError;
 use skep_proto::model::{ContainerId, NetworkId, Node, Service};
 
 use super::tasks::task_name;
 use super::{Control, networks};
-use crate::store::{NodeRef, ServiceRef, State, TaskRow};
+use crate::store::{ContainerAttachment, NodeRef, ServiceRef, State, TaskRow};
 
 impl Control {
     pub(super) async fn network_usage(&self, reference: &str) -> Result<NetworkUsage, ControlError> {
@@ -33,9 +33,12 @@ fn usage(state: &State, network: NetworkId) -> NetworkUsage {
     }
     found.services.sort_by(|a, b| a.service.spec.annotations.name.cmp(&b.service.spec.annotations.name));
     let own = state.networks().reference(network);
-    for (handle, row, attached) in state.attachments_of_containers().filter(|(.., a)| Some(a.network) == own) {
+    for ContainerAttachment { handle, row, attached } in
+        state.attachments_of_containers().filter(|one| Some(one.attached.network) == own)
+    {
         let Some((addresses, host)) = location(state, handle, row, network, &mut nodes) else { continue };
-        let (name, container) = (attached.name.clone(), attached.container);
+        let name = attached.name.clone();
+        let container = attached.container;
         found.containers.push(EndpointUsage { name, container, addresses, host });
     }
     found.containers.sort_by(|a, b| a.name.cmp(&b.name));
@@ -51,7 +54,8 @@ fn tasks_of(state: &State, service: ServiceRef, network: NetworkId, nodes: &mut 
     for (handle, row) in state.rows_of_service(service) {
         let Some((addresses, host)) = location(state, handle, row, network, nodes) else { continue };
         let Some(task) = state.task_at(handle) else { continue };
-        let (name, container) = (task_name(&task), ContainerId::of_task(task.id, 0));
+        let name = task_name(&task);
+        let container = ContainerId::of_task(task.id, 0);
         tasks.push(EndpointUsage { name, container, addresses, host });
     }
     tasks
@@ -65,7 +69,10 @@ fn location(
     network: NetworkId,
     nodes: &mut Nodes,
 ) -> Option<(Vec<IpNet>, Option<IpAddr>)> {
-    let reference = row.node.filter(|_| !row.is_dead())?;
+    if row.is_dead() {
+        return None;
+    }
+    let reference = row.node?;
     let mut own = state.attachments(handle, row).into_iter().find(|attachment| attachment.network == network)?;
     let node = state.nodes().lookup(reference)?;
     own.addresses.retain(|address| node.description.has(address));

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::control::ControlError;
-use skep_backend::stack_storage::other_owners;
 use skep_core::orchestrator::departure;
+use skep_core::stack_storage::other_owners;
 use skep_core::volumes::moves::request::MoveError;
 use skep_core::volumes::protection::last_round;
 use skep_core::volumes::{choice, moves};
+use skep_proto::ControlError;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_rpc::volumes::volumes_server::{Volumes, VolumesServer};
@@ -98,7 +98,7 @@ impl Volumes for VolumeService {
 
     async fn owners(&self, request: Request<Names>) -> Result<Response<OwnersResponse>, Status> {
         let owners = other_owners(
-            &skep_core::view::View(self.0.parts.store.view()),
+            &skep_core::view::View::new(self.0.parts.store.view()),
             &request.get_ref().names,
             caller(&request)?,
         );
@@ -106,7 +106,8 @@ impl Volumes for VolumeService {
     }
 
     async fn lease(&self, request: Request<Names>) -> Result<Response<LeaseResponse>, Status> {
-        let (node, parts) = (caller(&request)?, &self.0.parts);
+        let node = caller(&request)?;
+        let parts = &self.0.parts;
         let not_leader = || Status::unavailable("this manager does not lead");
         let term = parts.raft.term_led().ok_or_else(not_leader)?;
         self.0.read().await.map_err(|_| not_leader())?;
@@ -121,7 +122,8 @@ impl Volumes for VolumeService {
     }
 
     async fn depart(&self, request: Request<DepartRequest>) -> Result<Response<DepartResponse>, Status> {
-        let (state, node) = (self.0.parts.store.view(), caller(&request)?);
+        let state = self.0.parts.store.view();
+        let node = caller(&request)?;
         let node = state.nodes().get(node).ok_or_else(|| Status::not_found("the cluster does not know this node"))?;
         let volumes =
             state.volumes().values().filter(|record| record.owner == node.id && last_round::is_pending(&state, record));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rand::RngExt;
 use skep_backend::authority::{Account, Authority, AuthorityError};
-use skep_core::gateway::renewal::{self, LOOKUP, Step};
+use skep_core::gateway::renewal::{self, LOOKUP, RenewalStep};
 use skep_identity::pem;
 use skep_proto::model::certificate::{AcmeAccount, CertificateRecord, PendingOrder};
 use skep_proto::model::document::Stored;
@@ -47,28 +47,39 @@ impl Reconciler for Certificates {
     fn keys(&self, state: &State) -> Vec<String> {
         let recorded =
             state.documents().named_with_prefix(CertificateRecord::KIND.resource()).map(|document| document.name());
-        let hosts = BTreeSet::from_iter(state.routed_hosts().chain(recorded));
+        let hosts: BTreeSet<_> = state.routed_hosts().chain(recorded).collect();
         hosts.into_iter().map(str::to_owned).collect()
     }
 
     /// A host that has lost its routes waits for the next sweep.
     fn touched(&self, touched: &Touched, state: &State) -> Vec<String> {
         let mut hosts = Vec::new();
-        for object in touched.objects.iter().filter(|_| state.has_routes()) {
+        if !state.has_routes() {
+            return hosts;
+        }
+        for object in &touched.objects {
             if object.kind == Kind::Cluster {
                 return self.keys(state);
             }
-            let document = state.documents().at(object.handle).filter(|_| object.kind == Kind::Document);
-            let record = document.filter(|found| found.resource() == CertificateRecord::KIND.resource());
-            hosts.extend(record.filter(|found| is_retried(found)).map(|found| found.name().to_owned()));
-            let service = state.services().at(object.handle).filter(|_| object.kind == Kind::Service);
-            hosts.extend(service.into_iter().flat_map(|s| s.routes()).map(|route| route.host.clone()));
+            if object.kind == Kind::Document
+                && let Some(document) = state.documents().at(object.handle)
+                && document.resource() == CertificateRecord::KIND.resource()
+                && is_retried(document)
+            {
+                hosts.push(document.name().to_owned());
+            }
+            if object.kind == Kind::Service
+                && let Some(service) = state.services().at(object.handle)
+            {
+                hosts.extend(service.routes().iter().map(|route| route.host.clone()));
+            }
         }
         hosts
     }
 
     fn start(&mut self, state: Arc<State>, hosts: &[String], now: Timestamp) -> Round<String> {
-        let (parts, hosts) = (Arc::clone(&self.0), hosts.to_vec());
+        let parts = Arc::clone(&self.0);
+        let hosts = hosts.to_vec();
         Box::pin(async move {
             let mut again = Vec::new();
             for host in hosts {
@@ -83,31 +94,33 @@ impl Reconciler for Certificates {
 impl Parts {
     /// Returns when to look at the host again.
     async fn advance(&self, state: &State, host: &str, now: Timestamp) -> Option<Timestamp> {
-        let (path, settings) = (CertificateRecord::KIND.path("", host), state.gateway());
+        let path = CertificateRecord::KIND.path("", host);
+        let settings = state.gateway();
         let stored = state.documents().named(&path).map(|document| &**document);
         let step = renewal::next(state, host, now);
         let mut record = match step {
-            Step::Rest(until) => return until,
-            Step::Remove => return (!self.propose(Change::delete(stored?)).await).then(|| now.after(RETRY)),
+            RenewalStep::Rest(until) => return until,
+            RenewalStep::Remove => return (!self.propose(Change::delete(stored?)).await).then(|| now.after(RETRY)),
             _ => renewal::record(state, host).ok()?.unwrap_or_default(),
         };
         let done = match step {
-            Step::Sign => self.sign(state, host, &mut record),
-            Step::Order => self.order(&settings, host, &mut record).await,
-            Step::Finish => {
+            RenewalStep::Sign => self.sign(state, host, &mut record),
+            RenewalStep::Order => self.order(&settings, host, &mut record).await,
+            RenewalStep::Finish => {
                 (self.delivered)(stored?.meta.version.0).await;
                 self.finish(&settings, host, &mut record).await
             }
-            Step::Revoke => {
+            RenewalStep::Revoke => {
                 (self.delivered)(stored?.meta.version.0).await;
                 self.revoke(&settings, &mut record).await
             }
-            Step::AskWindow => {
+            RenewalStep::AskWindow => {
                 self.ask_window(&settings, &mut record).await;
                 Ok(())
             }
-            Step::LookUp | Step::Rest(_) | Step::Remove => {
-                let (addresses, failure) = (self.authority.look_up(host).await, record.failure.as_mut()?);
+            RenewalStep::LookUp | RenewalStep::Rest(_) | RenewalStep::Remove => {
+                let addresses = self.authority.look_up(host).await;
+                let failure = record.failure.as_mut()?;
                 if !renewal::has_moved(&failure.addresses, &addresses) {
                     return Some(failure.retry_at.min(now.after(LOOKUP)));
                 }
@@ -167,9 +180,9 @@ impl Parts {
 
     async fn revoke(&self, settings: &GatewaySettings, record: &mut CertificateRecord) -> Result<(), AuthorityError> {
         let account = self.account(settings).await?;
-        record
-            .leaked
-            .retain(|chain| skep_core::gateway::pem::validity(chain).is_some_and(|(_, end)| (self.clock)() < end));
+        record.leaked.retain(|chain| {
+            skep_core::gateway::pem::validity(chain).is_some_and(|validity| (self.clock)() < validity.until)
+        });
         while let Some(chain) = record.leaked.last() {
             let outcome = self.authority.revoke(&account, chain).await;
             outcome.map_err(|why| AuthorityError::Refused(format!("the former certificate is not revoked: {why}")))?;
@@ -184,7 +197,7 @@ impl Parts {
         let asked = async { self.authority.window(&self.account(settings).await?, &record.pem.0).await }.await;
         let now = (self.clock)();
         // A window before the certificate's own beginning would have it renewed again and again.
-        let begins = skep_core::gateway::pem::validity(&record.pem.0).map_or(now, |(from, _)| from);
+        let begins = skep_core::gateway::pem::validity(&record.pem.0).map_or(now, |validity| validity.from);
         record.ask_at = match asked {
             Ok(None) => None,
             Ok(Some(window)) if window.start < window.end && begins < window.end => {
@@ -199,7 +212,8 @@ impl Parts {
     }
 
     async fn account<'a>(&self, settings: &'a GatewaySettings) -> Result<Account<'a>, AuthorityError> {
-        let (_alone, path) = (self.registering.lock().await, account_path(settings));
+        let _alone = self.registering.lock().await;
+        let path = account_path(settings);
         // The store keeps the secret while the settings name it.
         let dns_secret =
             settings.dns.as_ref().and_then(|dns| skep_core::gateway::dns::secret(dns, &self.store.view()).ok());

@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::control::{ControlError, ManagerStatus};
 use skep_identity::{Connector, Expect};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{NodeId, NodeRole};
@@ -28,6 +27,8 @@ use crate::raft::{Member, Raft, RaftError, quorum};
 use crate::store::{Change, Group, Outcome, Propose, Store};
 
 pub use service::MembershipService;
+use skep_backend::swarm::ManagerStatus;
+use skep_proto::ControlError;
 
 /// Metadata key of a refusal: the address of the leader.
 const LEADER: &str = "skep-leader";
@@ -111,7 +112,8 @@ impl Membership {
 
     /// Refuses another address for a manager that still answers at its present one: the caller is a copy of it.
     fn check_move(&self, node: NodeId, to: SocketAddr) -> Result<(), Status> {
-        let (node, to) = (node.to_string(), to.to_string());
+        let node = node.to_string();
+        let to = to.to_string();
         let stays = |m: &Member| m.peer.node_id == node && m.peer.address != to && m.reachable == Some(true);
         match self.raft.members().into_iter().find(stays) {
             Some(member) => Err(Status::failed_precondition(format!(

@@ -9,19 +9,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
-use skep_backend::ControlError;
-use skep_backend::control::Resolve;
-use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
-use skep_backend::state::ClusterState;
-use skep_core::stacks::{Executor, settle};
+use skep_control::stacks::PinImages;
+use skep_core::stacks::{Action, Executor, Failure, Resolve, StackPlan, StackPlanner, Step, settle};
 use skep_core::view::View;
 use skep_io::thread::Workers;
+use skep_proto::ControlError;
 use skep_proto::model::{Clock, Timestamp, document};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::Control;
-use crate::reconcile::{Reconciler, Round, drive, isolate};
+use crate::reconcile::{Duties, Reconciler, Round, drive, isolate};
 use crate::store::{Kind, State, Store, Touched};
 
 /// Longest delay before a stack that keeps changing is planned.
@@ -38,6 +36,8 @@ const SURVEY_PAUSE: u32 = 10;
 pub struct StackParts {
     pub planners: Vec<Arc<dyn StackPlanner>>,
     pub images: Arc<dyn PinImages>,
+    /// `None` for a manager without a daemon.
+    pub duties: Option<Arc<dyn Duties>>,
     pub migration: crate::upgrade::NextSteps,
 }
 
@@ -82,12 +82,18 @@ struct Stacks {
     surveys: Vec<Survey>,
 }
 
+/// When a stack has changed since it was last planned.
+struct ChangeTimes {
+    first: Timestamp,
+    last: Timestamp,
+}
+
 /// What was last seen of one planner's stacks. A new leader starts with nothing, and so plans them all.
 #[derive(Default)]
 struct Survey {
     fingerprints: BTreeMap<String, u64>,
-    /// Times of the first and last change of stacks that were not planned since.
-    changed: BTreeMap<String, (Timestamp, Timestamp)>,
+    /// The stacks that were not planned since they changed.
+    changed: BTreeMap<String, ChangeTimes>,
     not_before: Timestamp,
     /// The end of [`StackPlanner::warm_up`], once the first survey has run.
     warm_at: Option<Timestamp>,
@@ -120,16 +126,21 @@ impl Reconciler for Stacks {
         let again = match &key {
             Key::Survey(planner) => self.survey(*planner, state, now),
             Key::Stack(planner, stack) => {
-                let (Survey { changed, warm_at, .. }, shell) = (&mut self.surveys[*planner], Arc::clone(&self.shell));
+                let Survey { changed, warm_at, .. } = &mut self.surveys[*planner];
+                let shell = Arc::clone(&self.shell);
                 let planner = Arc::clone(&shell.parts.planners[*planner]);
                 let quiet = planner.quiet_period();
-                let quiet_at = changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY)));
-                match quiet_at.filter(|_| !quiet.is_zero()).max(*warm_at) {
+                let quiet_at =
+                    changed.get(stack).map(|times| times.last.after(quiet).min(times.first.after(MAX_DELAY)));
+                let quiet_at = if quiet.is_zero() { None } else { quiet_at };
+                match quiet_at.max(*warm_at) {
                     Some(at) if at > now => vec![(key, at)],
                     _ => {
                         changed.remove(stack);
                         let mut turn = Turn { shell, planner, stack: stack.clone() };
-                        return Box::pin(async move { Vec::from_iter(settle(&mut turn).await.map(|at| (key, at))) });
+                        return Box::pin(async move {
+                            settle(&mut turn).await.map(|at| (key, at)).into_iter().collect::<Vec<_>>()
+                        });
                     }
                 }
             }
@@ -145,7 +156,7 @@ impl Stacks {
         if now < survey.not_before && survey.not_before.since(now) <= MAX_DELAY {
             return vec![(Key::Survey(planner), survey.not_before)];
         }
-        let state: Arc<dyn ClusterState> = Arc::new(View(state));
+        let state = Arc::new(View::new(state));
         let fingerprints = isolate(|| self.shell.parts.planners[planner].fingerprints(&state));
         let Ok(fingerprints) = fingerprints.map_err(|defect| tracing::error!(defect, "stacks cannot be listed")) else {
             return Vec::new();
@@ -155,7 +166,7 @@ impl Stacks {
         survey.warm_at.get_or_insert(now.after(warm_up));
         let mut due = Vec::new();
         for (stack, _) in fingerprints.iter().filter(|(stack, found)| survey.fingerprints.get(*stack) != Some(found)) {
-            survey.changed.entry(stack.clone()).or_insert((now, now)).1 = now;
+            survey.changed.entry(stack.clone()).or_insert(ChangeTimes { first: now, last: now }).last = now;
             due.push((Key::Stack(planner, stack.clone()), now));
         }
         survey.fingerprints = fingerprints;
@@ -202,7 +213,7 @@ impl Executor for Turn {
     }
 
     async fn execute(&mut self, actions: Vec<Action>, resolve: Resolve) -> Vec<Result<(), Failure>> {
-        let running = Vec::from_iter(actions.into_iter().map(|action| self.run(action, resolve)));
+        let running: Vec<_> = actions.into_iter().map(|action| self.run(action, resolve)).collect();
         stream::iter(running).buffer_unordered(MAX_PARALLEL).collect().await
     }
 }
@@ -212,11 +223,13 @@ impl Turn {
     /// panics.
     async fn ask<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&dyn StackPlanner, &Arc<dyn ClusterState>, &str, Timestamp) -> T + Send + 'static,
+        call: impl FnOnce(&dyn StackPlanner, &Arc<View>, &str, Timestamp) -> T + Send + 'static,
     ) -> Option<T> {
         let _thread = self.shell.threads.acquire().await.expect("it is never closed");
-        let state: Arc<dyn ClusterState> = Arc::new(View(self.shell.store.view()));
-        let (planner, name, now) = (Arc::clone(&self.planner), self.stack.clone(), self.now());
+        let state = Arc::new(View::new(self.shell.store.view()));
+        let planner = Arc::clone(&self.planner);
+        let name = self.stack.clone();
+        let now = self.now();
         let answer = self.shell.workers.run(move || call(&*planner, &state, &name, now)).await;
         answer.map_err(|error| tracing::error!(stack = self.stack, %error, "a stack cannot be planned")).ok()
     }

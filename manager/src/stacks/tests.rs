@@ -1,5 +1,5 @@
 use parking_lot::Mutex;
-use skep_backend::stacks::Draft;
+use skep_core::stacks::Draft;
 use skep_core::world::World;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, ServiceId, ServiceSpec};
@@ -16,26 +16,26 @@ fn put(resource: &str, of: &Document, text: &str) -> Action {
     Action { concerns: vec![of.id], ..step.into() }
 }
 
-fn lacking(state: &Arc<dyn ClusterState>, stack: &str, resource: &str) -> Vec<Arc<Document>> {
+fn lacking(state: &Arc<View>, stack: &str, resource: &str) -> Vec<Arc<Document>> {
     let mut wanted = state.documents(&format!("wanted/{stack}/"));
     wanted.retain(|document| state.document(&Document::path(resource, stack, document.name())).is_none());
     wanted
 }
 
 impl StackPlanner for Copies {
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
         let mut counts = BTreeMap::new();
         state.documents("wanted/").iter().for_each(|d| *counts.entry(d.namespace().to_owned()).or_default() += 1);
         counts
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, _: Timestamp) -> StackPlan {
+    fn plan(&self, state: &Arc<View>, stack: &str, _: Timestamp) -> StackPlan {
         assert_ne!(stack, "defect");
         let actions = lacking(state, stack, "done").iter().map(|wanted| put("done", wanted, "")).collect();
         StackPlan { actions, ..StackPlan::default() }
     }
 
-    fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], _: Timestamp) -> Vec<Action> {
+    fn report(&self, state: &Arc<View>, stack: &str, failures: &[Failure], _: Timestamp) -> Vec<Action> {
         let report = |wanted: &Arc<Document>| {
             let failure = failures.iter().find(|failure| failure.concerns(wanted.id))?;
             Some(put("failed", wanted, &failure.error.to_string()))
@@ -84,7 +84,12 @@ async fn a_stack_that_is_slow_refused_or_defective_delays_no_other() {
     for path in ["a/slow", "b/refused", "b/fine", "defect/any"] {
         want(path).await;
     }
-    let parts = StackParts { planners: vec![Arc::new(Copies)], images: Arc::new(Copies), migration: |_, _| Vec::new() };
+    let parts = StackParts {
+        planners: vec![Arc::new(Copies)],
+        images: Arc::new(Copies),
+        duties: None,
+        migration: |_, _| Vec::new(),
+    };
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(
         parts,

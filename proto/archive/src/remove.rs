@@ -17,8 +17,13 @@ struct Level {
     dir: Option<Dir>,
     /// Its name in the directory above.
     name: Vec<u8>,
-    /// Device and inode.
-    id: (u64, u64),
+    id: DirectoryId,
+}
+
+#[derive(PartialEq, Eq)]
+struct DirectoryId {
+    device: u64,
+    inode: u64,
 }
 
 /// Removes a directory and everything below it, without following links.
@@ -96,10 +101,10 @@ impl Level {
     }
 }
 
-fn open(parent: impl AsFd, name: &[u8]) -> rustix::io::Result<(Dir, (u64, u64))> {
+fn open(parent: impl AsFd, name: &[u8]) -> rustix::io::Result<(Dir, DirectoryId)> {
     let fd: OwnedFd = openat(parent, name, DIRECTORY, Mode::empty())?;
     let stat = fstat(&fd)?;
-    Ok((Dir::new(fd)?, (stat.st_dev, stat.st_ino)))
+    Ok((Dir::new(fd)?, DirectoryId { device: stat.st_dev, inode: stat.st_ino }))
 }
 
 #[cfg(test)]
@@ -111,7 +116,8 @@ mod tests {
     #[test]
     fn a_tree_deeper_than_any_path_is_removed_and_links_are_not_followed() {
         let root = tempfile::tempdir().unwrap();
-        let (tree, kept) = (root.path().join("tree"), root.path().join("kept"));
+        let tree = root.path().join("tree");
+        let kept = root.path().join("kept");
         fs::create_dir(&kept).unwrap();
         fs::write(kept.join("file"), "").unwrap();
         let short: std::path::PathBuf = std::iter::repeat_n("d", 1000).collect();

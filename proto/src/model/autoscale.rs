@@ -55,7 +55,8 @@ impl Autoscale {
         if !has_any(labels) {
             return Ok(None);
         }
-        let (idle, window) = (Duration::from_secs(600), Duration::from_secs(300));
+        let idle = Duration::from_secs(600);
+        let window = Duration::from_secs(300);
         let mut this =
             Self { min: 1, max: 0, cpu: None, memory: None, requests: None, idle, window, is_together: false };
         for (option, value) in family(labels, AUTOSCALE_LABEL) {
@@ -76,7 +77,7 @@ impl Autoscale {
 
     pub fn of(spec: &ServiceSpec) -> Option<Self> {
         let is_replicated = matches!(spec.mode, ServiceMode::Replicated { .. });
-        Self::read(&spec.annotations.labels).ok().flatten().filter(|_| is_replicated)
+        if is_replicated { Self::read(&spec.annotations.labels).ok().flatten() } else { None }
     }
 
     /// The fewest tasks that a load or an update leaves. Only its stack puts a service to sleep that is `together`.

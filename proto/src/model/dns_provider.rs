@@ -41,8 +41,10 @@ impl DnsProvider {
     /// [`DnsProviderError`].
     pub fn parse(text: &str) -> Result<Self, DnsProviderError> {
         let server = |server: &str| {
-            let url =
-                url::Url::parse(&format!("dns://{server}")).ok().filter(|_| !server.contains(['/', '@', '?', '#']))?;
+            if server.contains(['/', '@', '?', '#']) {
+                return None;
+            }
+            let url = url::Url::parse(&format!("dns://{server}")).ok()?;
             Some(Self::Rfc2136(format!("{}:{}", url.host_str()?, url.port().unwrap_or(53))))
         };
         let provider = match text.split_once(':') {
@@ -81,7 +83,7 @@ impl TsigKey {
             let ([algorithm, name, secret]
             | ["key", name, "algorithm", algorithm, "secret", secret]
             | ["key", name, "secret", secret, "algorithm", algorithm]) =
-                Vec::from_iter(words.filter(|word| !word.is_empty()))[..]
+                words.filter(|word| !word.is_empty()).collect::<Vec<_>>()[..]
             else {
                 return None;
             };

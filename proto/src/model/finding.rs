@@ -95,10 +95,21 @@ impl Finding {
 
     /// The values of fields that the sender does not have. It is not `Default`, so that no finding is made without a code.
     fn unknown() -> Self {
-        let (code, object) =
-            (Code::Unknown(String::new()), Object::Unknown { kind: String::new(), name: String::new() });
-        let (affected, outcome, subject, topic, problem, cause, output, advice, since) = Default::default();
-        Self { code, object, affected, outcome, subject, topic, problem, cause, output, advice, since }
+        let code = Code::Unknown(String::new());
+        let object = Object::Unknown { kind: String::new(), name: String::new() };
+        Self {
+            code,
+            object,
+            affected: Default::default(),
+            outcome: Default::default(),
+            subject: Default::default(),
+            topic: Default::default(),
+            problem: Default::default(),
+            cause: Default::default(),
+            output: Default::default(),
+            advice: Default::default(),
+            since: Default::default(),
+        }
     }
 
     pub fn concerns(&self, object: &Object) -> bool {

@@ -43,7 +43,7 @@ impl Identity {
         let listed = spec.service_labels.get(EXPOSE_LABEL).into_iter().flat_map(|list| list.split(','));
         let ranges = listed.filter_map(exposed_range);
         let declared = ranges.flat_map(|(ports, protocol)| ports.map(move |port| (protocol, port)));
-        let exposed = BTreeSet::from_iter(declared.chain(spec.ports.iter().map(|port| (port.protocol, port.target))));
+        let exposed: BTreeSet<_> = declared.chain(spec.ports.iter().map(|port| (port.protocol, port.target))).collect();
         let policy = spec.task.restart.clone().unwrap_or_default();
         Some(Self {
             name: service.container_name(slot),
@@ -107,8 +107,8 @@ impl Container {
     /// The open ports that lead to it, on this node or on all.
     pub fn shown_ports(&self) -> impl Iterator<Item = &PortBinding> {
         let is_up = [ContainerStatus::Running, ContainerStatus::Paused].contains(&self.state.status);
-        let identity = self.config.identity.iter().filter(move |_| is_up);
-        self.ports.iter().chain(identity.flat_map(|identity| &identity.published))
+        let identity = if is_up { self.config.identity.as_ref() } else { None };
+        self.ports.iter().chain(identity.into_iter().flat_map(|identity| &identity.published))
     }
 }
 

@@ -166,8 +166,10 @@ impl Protection {
         if HOOK_LABELS.contains(&key) {
             return Err(LabelFault::OfService);
         }
-        let setting = settings::find(key).filter(|_| is_label(key));
-        let setting = setting.ok_or(LabelFault::Unknown)?;
+        if !is_label(key) {
+            return Err(LabelFault::Unknown);
+        }
+        let setting = settings::find(key).ok_or(LabelFault::Unknown)?;
         let invalid = || LabelFault::Invalid { kind: &setting.kind, value: value.to_owned() };
         match (key, setting.kind.parse(value).ok_or_else(invalid)?) {
             (BACKUP_LABEL, Value::Text("never")) => self.schedule.clear(),
@@ -215,7 +217,7 @@ pub fn is_own_label(key: &str) -> bool {
 
 /// The labels that [`Protection`] reads, as a list for messages.
 pub fn label_names() -> String {
-    Vec::from_iter(labels()).join(", ")
+    labels().collect::<Vec<_>>().join(", ")
 }
 
 /// Whether the key is a label that [`Protection`] reads, or begins like one.
@@ -285,7 +287,10 @@ impl FromStr for Retention {
     /// `daily=7,weekly=4`, or `all`.
     fn from_str(text: &str) -> Result<Self, RetentionError> {
         let mut this = Self::default();
-        for part in text.split(',').filter(|_| text != "all") {
+        if text == "all" {
+            return Ok(this);
+        }
+        for part in text.split(',') {
             let wrong = || RetentionError::Invalid { part: part.to_owned() };
             let (period, count) = part.trim().split_once('=').ok_or_else(wrong)?;
             let (_, field) = this.periods().into_iter().find(|(name, _)| *name == period).ok_or_else(wrong)?;
@@ -355,11 +360,13 @@ mod tests {
             "skep.consistency=stop",
             "skep.restore-from=far/../x",
         ] {
-            let (error, key) = (Protection::read(&labels(text)).unwrap_err(), text.split('=').next().unwrap());
+            let error = Protection::read(&labels(text)).unwrap_err();
+            let key = text.split('=').next().unwrap();
             assert!(error.to_string().contains(key), "{text}: {error}");
         }
         for text in ["skep.backup=@daily", "skep.backup.befor=sync", "skep.backup.timeout=5"] {
-            let (error, key) = (Hooks::read("db", &labels(text)).unwrap_err(), text.split('=').next().unwrap());
+            let error = Hooks::read("db", &labels(text)).unwrap_err();
+            let key = text.split('=').next().unwrap();
             assert!(error.to_string().contains(key), "{text}: {error}");
         }
     }

@@ -74,7 +74,8 @@ fn same_tasks_apart_from_names(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if same_tasks(old, new) {
         return true;
     }
-    let (before, after) = (&old.task.networks, &new.task.networks);
+    let before = &old.task.networks;
+    let after = &new.task.networks;
     if new.mode.is_job() || before.len() != after.len() || before == after {
         return false;
     }
@@ -94,7 +95,9 @@ fn without_protection(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
     }
     let mut spec = spec.clone();
     for mount in spec.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
-        mount.volume.iter_mut().for_each(|volume| volume.labels.retain(|key, _| !protection::is_label(key)));
+        if let Some(volume) = &mut mount.volume {
+            volume.labels.retain(|key, _| !protection::is_label(key));
+        }
     }
     Cow::Owned(spec)
 }

@@ -34,7 +34,9 @@ const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Splits a template into pieces, and applies trim markers.
 pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
-    let (mut pieces, mut at, mut trim) = (Vec::new(), 0, false);
+    let mut pieces = Vec::new();
+    let mut at = 0;
+    let mut trim = false;
     while let Some(open) = text[at..].find("{{").map(|found| at + found) {
         let mut start = open + 2;
         let trims_before = text[start..].starts_with('-') && text[start + 1..].starts_with(SPACE);
@@ -53,9 +55,10 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
             at = text.len() - close.len() + 2;
             continue;
         }
-        let (tokens, end, trims_after) = tokens(text, open, start)?;
+        let ActionTokens { tokens, end, trims_after } = tokens(text, open, start)?;
         pieces.push(Piece::Action(open, tokens));
-        (at, trim) = (end, trims_after);
+        at = end;
+        trim = trims_after;
     }
     push_text(&mut pieces, &text[at..], trim, false);
     Ok(pieces)
@@ -69,9 +72,16 @@ fn push_text(pieces: &mut Vec<Piece>, text: &str, trim_start: bool, trim_end: bo
     }
 }
 
-/// Reads the tokens from `at` to the closing delimiter. Returns them, the offset after the delimiter, and whether it
-/// trims.
-fn tokens(text: &str, open: usize, mut at: usize) -> Result<(Vec<Token>, usize, bool), TemplateError> {
+struct ActionTokens {
+    tokens: Vec<Token>,
+    /// The offset after the closing delimiter.
+    end: usize,
+    /// The closing delimiter trims the space after it.
+    trims_after: bool,
+}
+
+/// Reads the tokens from `at` to the closing delimiter.
+fn tokens(text: &str, open: usize, mut at: usize) -> Result<ActionTokens, TemplateError> {
     let mut tokens = Vec::new();
     loop {
         let rest = &text[at..];
@@ -79,10 +89,10 @@ fn tokens(text: &str, open: usize, mut at: usize) -> Result<(Vec<Token>, usize, 
         let rest = &rest[space..];
         at += space;
         if rest.starts_with("}}") {
-            return Ok((tokens, at + 2, false));
+            return Ok(ActionTokens { tokens, end: at + 2, trims_after: false });
         }
         if space > 0 && rest.starts_with("-}}") {
-            return Ok((tokens, at + 3, true));
+            return Ok(ActionTokens { tokens, end: at + 3, trims_after: true });
         }
         let Some(first) = rest.chars().next() else {
             return Err(TemplateError::new(open, "an action that is not closed by }}"));
@@ -118,7 +128,8 @@ fn is_word(c: char) -> bool {
 }
 
 fn field(rest: &str, at: usize) -> Result<(Kind, usize), TemplateError> {
-    let (mut path, mut len) = (Vec::new(), 0);
+    let mut path = Vec::new();
+    let mut len = 0;
     while rest[len..].starts_with('.') {
         let name = &rest[len + 1..];
         let end = name.find(|c| !is_word(c)).unwrap_or(name.len());
@@ -165,7 +176,7 @@ fn quoted(rest: &str, at: usize) -> Result<(Kind, usize), TemplateError> {
                     'u' | 'x' => {
                         let count = if c == 'u' { 4 } else { 2 };
                         let digits: String = chars.by_ref().take(count).map(|(_, c)| c).collect();
-                        let code = u32::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == count);
+                        let code = if digits.len() == count { u32::from_str_radix(&digits, 16).ok() } else { None };
                         // `\x` stands for a byte, which is only a character below 0x80.
                         let code = code.filter(|code| c == 'u' || *code < 0x80).and_then(char::from_u32);
                         code.ok_or_else(|| escape(&format!("\\{c}{digits}")))?.to_string()

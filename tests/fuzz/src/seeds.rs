@@ -16,7 +16,8 @@ fn files(folder: impl AsRef<Path>, suffix: &str) -> Seeds {
     paths.sort_unstable();
     let read = |path: &Path| match path.is_dir() {
         true => files(path, suffix),
-        false => Vec::from_iter(std::fs::read(path).ok().filter(|_| path.to_string_lossy().ends_with(suffix))),
+        false if path.to_string_lossy().ends_with(suffix) => std::fs::read(path).into_iter().collect(),
+        false => Vec::new(),
     };
     paths.iter().flat_map(|path| read(path)).collect()
 }
@@ -31,11 +32,11 @@ pub fn dockerfile() -> Seeds {
 }
 
 pub fn compose() -> Seeds {
-    files("api/manifest/src/compose/testdata", ".yml")
+    files("manifest/src/compose/testdata", ".yml")
 }
 
 pub fn manifest() -> Seeds {
-    files("api/manifest/src/kube/testdata", ".yml")
+    files("manifest/src/kube/testdata", ".yml")
 }
 
 pub fn objects() -> Seeds {

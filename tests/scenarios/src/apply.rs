@@ -13,11 +13,11 @@ use skep_manifest::{Disk, Input, Options};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::release::State;
-use skep_stack::settings::Values;
-use skep_stack::{Amendment, Answer, Request, Revision, StackError, Unattended};
+use skep_stack::settings::{self, SettingsChange, Values};
+use skep_stack::{Amendment, Answer, Request, Revision, Rollback, StackError, Unattended};
 
 use crate::program::duration;
-use crate::shell::{Output, STACK, Shell};
+use crate::shell::{Output, PROJECT, Shell};
 
 /// The client's flags of the same names.
 #[derive(Parser)]
@@ -39,6 +39,8 @@ pub struct ApplyFlags {
     #[arg(long)]
     no_prune: bool,
     #[arg(long)]
+    keep_secrets: bool,
+    #[arg(long)]
     accept_loss: Vec<String>,
     #[arg(long)]
     service: Vec<String>,
@@ -55,31 +57,48 @@ pub enum Source {
     Swarm(BTreeMap<String, String>),
     /// The files in a repository that the stack follows.
     Commit,
-    Revision,
 }
 
 impl Shell {
     pub async fn apply(&self, source: Source, flags: ApplyFlags) -> anyhow::Result<Output> {
-        let (revisions, mut output) = (self.stacks.revisions(STACK).await?, Vec::new());
-        let prune = match source {
-            _ if flags.prune => Prune::Labelled,
-            Source::Swarm(_) => Prune::Nothing,
-            _ if flags.no_prune => Prune::Nothing,
-            _ => Prune::Owned,
-        };
-        match self.request(source, &flags, self.stacks.values(STACK).await?, &revisions, &mut output) {
+        let mut output = Vec::new();
+        if !flags.dry_run {
+            match self.open_preview().await {
+                Ok(notes) => output.extend(notes),
+                Err(error) => return Ok(vec![format!("error: {error}")]),
+            }
+        }
+        let revisions = self.stacks.revisions(&self.stack()).await?;
+        let no_prune = flags.no_prune || matches!(source, Source::Swarm(_));
+        let prune = How::of_flags(flags.force, flags.prune, no_prune).prune;
+        match self.request(source, &flags, self.stacks.values(&self.stack()).await?, &revisions, &mut output) {
             Ok(request) => self.release(request, prune, &flags, output).await,
             Err(why) => Ok(vec![format!("error: {why}")]),
         }
     }
 
+    /// `skep stack rollback`.
+    pub async fn roll_back(&self, flags: ApplyFlags) -> anyhow::Result<Output> {
+        let prune = How::of_flags(flags.force, flags.prune, flags.no_prune).prune;
+        let rollback = Rollback { revision: flags.revision, keep_secrets: flags.keep_secrets };
+        match self.stacks.rollback(&self.stack(), rollback).await {
+            Ok(request) => self.release(request, prune, &flags, Vec::new()).await,
+            Err(error) => Ok(vec![format!("error: {error}")]),
+        }
+    }
+
     /// `skep env set` and `unset`.
     pub async fn change_variable(&self, name: &str, value: Option<&str>) -> anyhow::Result<Output> {
-        self.edit_stack(|stack| match value {
-            Some(value) => drop(stack.variables.insert(name.into(), Confidential(value.into()))),
-            None => drop(stack.variables.remove(name)),
-        })?;
-        let Amendment { request, unused, warnings } = match self.stacks.amendment(STACK).await {
+        let mut change = SettingsChange::default();
+        if let Some(value) = value {
+            change.set.insert(name.into(), Confidential(value.into()));
+        } else {
+            change.unset.insert(name.into());
+        }
+        if let Err(error) = settings::change(&*self.cluster, &self.stack(), &change).await {
+            return Ok(vec![format!("error: {error}")]);
+        }
+        let Amendment { request, unused, warnings } = match self.stacks.amendment(&self.stack()).await {
             Ok(amendment) => amendment,
             Err(error) => return Ok(vec![format!("error: {error}")]),
         };
@@ -100,22 +119,24 @@ impl Shell {
         flags: &ApplyFlags,
         mut output: Output,
     ) -> anyhow::Result<Output> {
-        let (how, accepted_losses) = (How { force: flags.force, prune }, flags.accept_loss.iter().cloned().collect());
+        let how = How { force: flags.force, prune };
+        let accepted_losses = flags.accept_loss.iter().cloned().collect();
         self.cluster.journal.lock().clear();
-        let answer = match self.stacks.apply(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await
-        {
+        let answer = match self.submit(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await {
             Ok(answer) => answer,
             Err(StackError::Control(error)) => return Err(error.into()),
             Err(error) => return Ok(vec![format!("error: {error}")]),
         };
         let Answer { text, warnings, refusals, accepted, .. } = answer;
-        output.extend((!flags.quiet && refusals.is_empty()).then_some(text));
+        if !flags.quiet && refusals.is_empty() {
+            output.push(text);
+        }
         output.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
         output.extend(refusals.iter().map(|refusal| format!("refused: {}", refusal.message)));
         let Some(accepted) = accepted else { return Ok(output) };
         if accepted.apply.is_some() {
-            let progress =
-                self.stacks.progress(STACK, accepted.apply, flags.timeout).await?.context("it has no record")?;
+            let progress = self.stacks.progress(&self.stack(), accepted.apply, flags.timeout).await?;
+            let progress = progress.context("it has no record")?;
             output.extend(progress.failures.iter().map(|failure| format!("incomplete: {failure}")));
         }
         if accepted.release.is_some() && !flags.detach {
@@ -133,36 +154,42 @@ impl Shell {
         revisions: &[Revision],
         output: &mut Output,
     ) -> Result<Request, String> {
-        let (is_swarm, is_commit) = (matches!(source, Source::Swarm(_)), matches!(source, Source::Commit));
+        let is_swarm = matches!(source, Source::Swarm(_));
+        let is_commit = matches!(source, Source::Commit);
         let environment = match source {
             Source::Files(variables) | Source::Swarm(variables) => variables,
             Source::Commit => BTreeMap::new(),
-            Source::Revision => {
-                let numbered = |number| revisions.iter().find(|revision| revision.number == number);
-                let found = flags.revision.map_or_else(|| Revision::previous(revisions), numbered);
-                let (found, last) = found.zip(revisions.last()).ok_or("the stack has no such revision")?;
-                return Ok(Request::of_rollback(found, last));
-            }
         };
         let input = |name: &String| {
             let text = self.files.get(name).ok_or_else(|| format!("there is no file {name}"))?.clone();
             Ok(Input { name: name.clone(), text, directory: self.directory.clone() })
         };
-        let inputs: Vec<Input> = flags.file.iter().map(input).collect::<Result<_, String>>()?;
-        let (directory, profiles) = (self.directory.clone(), flags.profile.clone());
+        let mut files = flags.file.clone();
+        let mut own_environment = self.environment.clone();
+        if let Some(own) = &mut own_environment {
+            let own_file = format!("compose.{}.yml", own.suffix());
+            own.has_override = self.files.contains_key(&own_file);
+            if own.has_override {
+                files.push(own_file);
+            }
+        }
+        let inputs: Vec<Input> = files.iter().map(input).collect::<Result<_, String>>()?;
+        let directory = self.directory.clone();
+        let profiles = flags.profile.clone();
         let options =
-            Options { stack: Some(STACK.into()), directory, environment, profiles, is_swarm, ..Options::default() };
-        let options = Options { stored: values.variables, domain: values.domain, ..options };
+            Options { stack: Some(PROJECT.into()), directory, environment, profiles, is_swarm, ..Options::default() };
+        let options = Options { stored: values.variables, domain: values.domain, own_environment, ..options };
         let mut stack = skep_manifest::read(&inputs, &options, self).map_err(|problems| problems.to_string())?;
         if !flags.service.is_empty() {
             stack.select(&flags.service).map_err(|error| error.to_string())?;
         }
-        stack
-            .checkout
-            .iter_mut()
-            .for_each(|checkout| (checkout.is_commit, checkout.is_pushed) = (is_commit, is_commit));
+        stack.checkout.iter_mut().for_each(|checkout| {
+            checkout.is_commit = is_commit;
+            checkout.is_pushed = is_commit;
+            self.find_paths(checkout);
+        });
         output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));
-        let request = Request::of(&stack, flags.file.join(", "), revisions.last());
+        let request = Request::of(&stack, files.join(", "), revisions.last());
         Ok(Request { unattended: is_commit.then(Unattended::default), ..request })
     }
 
@@ -171,14 +198,14 @@ impl Shell {
         let mut settled = self.cluster.settled.subscribe();
         let deadline = tokio::time::Instant::now() + timeout;
         let number = loop {
-            let all = self.stacks.releases(STACK).await?;
+            let all = self.stacks.releases(&self.stack()).await?;
             let release = all.iter().rfind(|one| number.is_none_or(|number| one.number == number));
             let release = release.context("there is no release")?;
             if !release.state.is_open() || tokio::time::timeout_at(deadline, settled.changed()).await.is_err() {
                 break release.number;
             }
         };
-        let status = self.stacks.release(STACK, number).await?;
+        let status = self.stacks.release(&self.stack(), number).await?;
         let troubled = status.services.iter().filter(|one| !(one.is_ready() && one.trouble.is_empty()));
         let troubled = troubled.map(|one| format!("service {}: {}", one.name, one.summary()));
         Ok(match &status.state {
@@ -186,7 +213,7 @@ impl Shell {
             State::Running | State::Undoing(_) => troubled.chain(["the release continues".into()]).collect(),
             State::Superseded { by_revision, .. } => vec![format!("revision {by_revision} has replaced the release")],
             State::Undone(failure) | State::Failed(failure) => {
-                [format!("failed: {failure}")].into_iter().chain(failure.outcome(STACK)).collect()
+                [format!("failed: {failure}")].into_iter().chain(failure.outcome(&self.stack())).collect()
             }
         })
     }

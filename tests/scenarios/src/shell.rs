@@ -8,17 +8,16 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use skep_agent::executor::Cause;
-use skep_backend::control::ServiceUpdate;
-use skep_backend::release::as_configs::ShownConfig;
-use skep_backend::stacks::Draft;
-use skep_backend::stacks::Step as Write;
-use skep_backend::{ControlError, Documents};
+use skep_control::Documents;
 use skep_core::admission::services;
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::{Draft, Step as Write};
 use skep_io::thread::Workers;
-use skep_proto::labels::STACK_LABEL;
+use skep_proto::ControlError;
 use skep_proto::model::document::Stored;
 use skep_proto::model::stack::Stack;
-use skep_proto::model::{Availability, Labels, ServiceMode};
+use skep_proto::model::stack::wanted::sources::Environment;
+use skep_proto::model::{Availability, ServiceMode};
 use skep_stack::Stacks;
 
 use crate::apply::{ApplyFlags, Source};
@@ -27,9 +26,10 @@ use crate::disks::Condition;
 use crate::machine::Machines;
 use crate::program::duration;
 use crate::script::{Script, Step};
+use crate::sent_files::Uploads;
 
-/// The name of every scenario's stack, and of the folder with its files.
-pub const STACK: &str = "shop";
+/// The name of every scenario's project, of its stack for production, and of the folder with its files.
+pub const PROJECT: &str = "shop";
 const USUAL_NODES: &str = "m1 m2 m3";
 /// The time for a command's first effects, before the next step.
 const TYPING: Duration = Duration::from_secs(1);
@@ -40,7 +40,10 @@ pub struct Shell {
     pub cluster: Arc<Cluster>,
     pub machines: Arc<Machines>,
     pub stacks: Stacks,
+    pub uploads: Arc<Uploads>,
     pub directory: PathBuf,
+    /// The `-e` of the present step; `None` for production.
+    pub environment: Option<Environment>,
     /// The content of the files by their names. Each directory has the same ones.
     pub files: BTreeMap<String, String>,
 }
@@ -49,18 +52,21 @@ pub struct Shell {
 pub async fn play(script: &Script) -> anyhow::Result<Script> {
     let first = script.0.iter().find(|step| !step.is_remark());
     let nodes = first.and_then(|step| step.line.strip_prefix("nodes ")).unwrap_or(USUAL_NODES);
-    let nodes = Vec::from_iter(nodes.split(' '));
+    let nodes: Vec<_> = nodes.split(' ').collect();
     ensure!(nodes.iter().any(|name| name.starts_with('m')), "one node must be a manager, such as m1");
-    ensure!(BTreeSet::from_iter(&nodes).len() == nodes.len(), "two nodes have the same name");
+    ensure!(nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len(), "two nodes have the same name");
     let cluster = Arc::new(Cluster::new());
     let machines = Arc::new(Machines::start(&nodes, &cluster));
-    let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
-    let directory = PathBuf::from("/home").join(STACK);
+    let uploads = Arc::<Uploads>::default();
+    let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE).with_file_nodes(uploads.clone());
+    let directory = PathBuf::from("/home").join(PROJECT);
     let mut shell = Shell {
         cluster: Arc::clone(&cluster),
         machines: Arc::clone(&machines),
         stacks,
+        uploads,
         directory,
+        environment: None,
         files: BTreeMap::new(),
     };
     let steps = async {
@@ -97,14 +103,16 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
 
 impl Shell {
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
-        match Vec::from_iter(step.line.split(' '))[..] {
+        self.environment = None;
+        match step.line.split(' ').collect::<Vec<_>>()[..] {
             ["nodes", ..] => bail!("`nodes` must be the first step"),
             ["image", ..] => self.machines.programs.lock().add(&step.line["image ".len()..])?,
             ["$", ref words @ ..] => {
-                let variables = Vec::from_iter(words.iter().map_while(|word| word.split_once('=')));
-                let command = &words[variables.len()..];
+                let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
+                let mut command = words[variables.len()..].to_vec();
+                self.environment = take_environment(&mut command)?;
                 let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-                return self.command(command, variables).await;
+                return self.command(&command, variables).await;
             }
             ref words => {
                 self.event(words)?;
@@ -119,7 +127,7 @@ impl Shell {
             [node, "loses", "power"] => self.machines.named(node)?.lose_power(),
             ["the", "node", "of", service, "loses", "power"] => {
                 let state = self.cluster.state();
-                let service = state.service_named(&in_stack(service)).context("there is no such service")?;
+                let service = state.service_named(&self.in_stack(service)).context("there is no such service")?;
                 let node =
                     state.tasks_of(service.id).into_iter().find(|task| task.is_ready()).and_then(|task| task.node);
                 self.machines.all.iter().find(|one| Some(one.id) == node).context("it has no ready task")?.lose_power();
@@ -148,21 +156,24 @@ impl Shell {
         Ok(match *words {
             ["skep", "apply", ref rest @ ..] => self.apply(Source::Files(variables), flags(rest)?).await?,
             ["skep", "stack", "deploy", ref rest @ ..] => self.apply(Source::Swarm(variables), flags(rest)?).await?,
-            ["skep", "stack", "rollback", ref rest @ ..] => self.apply(Source::Revision, flags(rest)?).await?,
+            ["skep", "stack", "rollback", ref rest @ ..] => self.roll_back(flags(rest)?).await?,
             ["git", "push", ref rest @ ..] => self.apply(Source::Commit, flags(rest)?).await?,
             ["skep", "env", "set", variable] => {
                 let (name, value) = variable.split_once('=').context("write NAME=VALUE")?;
                 self.change_variable(name, Some(value)).await?
             }
             ["skep", "env", "unset", name] => self.change_variable(name, None).await?,
+            ["skep", "preview", "set", ref rest @ ..] => self.configure_previews(rest).await?,
+            ["skep", "preview", "ls"] => self.previews()?,
             ["verdict"] => self.verdict(None, Duration::from_hours(1)).await?,
             ["skep", "stack", "history"] => self.history().await?,
             ["skep", "stack", "ps"] => self.tasks(false),
             ["skep", "stack", "ps", "--nodes"] => self.tasks(true),
+            ["skep", "route", "ls"] => self.routes(),
             ["skep", "doctor"] => self.findings(),
             ["skep", "stack", "protection"] => self.protection(),
             ["volumes"] => self.volumes(),
-            ["env", service] => self.variables(&in_stack(service))?,
+            ["env", service] => self.variables(&self.in_stack(service))?,
             ["journal", ref services @ ..] => {
                 let services: Vec<_> =
                     services.iter().map(|name| self.existing(name)).collect::<anyhow::Result<_>>()?;
@@ -172,6 +183,18 @@ impl Shell {
                 let service = self.existing(service)?;
                 let is_down = self.cluster.journal.lock().was_interrupted(&service);
                 vec![if is_down { "for a time, no container listened" } else { "none" }.into()]
+            }
+            ["skep", "secret", "encrypt", "--stack", stack, file] => self.encrypt(stack, file).await?,
+            ["secrets", service] => self.secrets_of(&self.existing(service)?)?,
+            ["skep", "stack", "rm"] | ["skep", "down"] | ["skep", "down", "--volumes"] => {
+                let removed = self.remove_stack(words.contains(&"--volumes")).await;
+                tokio::time::sleep(TYPING).await;
+                removed.unwrap_or_else(|error| vec![format!("error: {error}")])
+            }
+            ["files", service] => self.sent_to(&self.existing(service)?)?,
+            ["rm", name] => {
+                self.files.remove(name).context("there is no such file")?;
+                Vec::new()
             }
             ["cd", directory] => {
                 self.directory = directory.into();
@@ -184,14 +207,15 @@ impl Shell {
             _ => {
                 let refusal = self.change_by_hand(words).await?.err();
                 tokio::time::sleep(TYPING).await;
-                Vec::from_iter(refusal.map(|error| format!("error: {error}")))
+                refusal.map(|error| format!("error: {error}")).into_iter().collect::<Vec<_>>()
             }
         })
     }
 
-    pub fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
-        let (state, path) = (self.cluster.state(), Stack::path(STACK));
-        let mut stack = state.stack(STACK)?;
+    fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
+        let state = self.cluster.state();
+        let path = Stack::path(&self.stack());
+        let mut stack = state.stack(&self.stack())?;
         edit(&mut stack);
         let draft = Draft::new(state.document(&path).as_deref(), path, stack.content());
         self.cluster.change(|world| world.execute(Write::Put(draft).into()))
@@ -210,11 +234,8 @@ impl Shell {
                 self.update(service, |update| update.spec.task.containers[0].image = image.into())
             }
             ["skep", "service", "rollback", service] => self.update(service, |update| update.rollback = true),
-            ["skep", "service", "rm", service] => self.remove(&in_stack(service)),
-            ["skep", "stack", "rm"] => {
-                self.stacks.cancel(STACK).await?;
-                self.remove_stack()
-            }
+            ["skep", "service", "rm", service] => self.remove(&self.in_stack(service)),
+            ["skep", "route", "rm", address] => self.remove_route(address),
             ["skep", "stack", "files", "reset", _] => {
                 let next = self.cluster.state().index() + 1;
                 self.edit_stack(|stack| stack.emptied_at = next)
@@ -230,19 +251,34 @@ impl Shell {
                 self.cluster.change(|world| world.update_node(id, |node| node.spec.availability = availability));
                 Ok(())
             }
+            ["skep", "gateway", "update", "--domain", domain] => {
+                self.cluster.change(|world| {
+                    world.update_cluster(|cluster| cluster.gateway.get_or_insert_default().domain = domain.into());
+                });
+                Ok(())
+            }
             _ => bail!("there is no such command: see README.md"),
         })
     }
 
+    /// The stack that the present step is about.
+    pub fn stack(&self) -> String {
+        self.environment.as_ref().map_or_else(|| PROJECT.to_owned(), |environment| environment.stack(PROJECT))
+    }
+
+    fn in_stack(&self, service: &str) -> String {
+        format!("{}_{service}", self.stack())
+    }
+
     /// The name of a service in the cluster. A typing error must not be recorded as a result.
     fn existing(&self, service: &str) -> anyhow::Result<String> {
-        let name = in_stack(service);
+        let name = self.in_stack(service);
         ensure!(self.cluster.state().service_named(&name).is_some(), "there is no service {service}");
         Ok(name)
     }
 
     fn end(&self, service: &str, code: i32, cause: Cause) -> anyhow::Result<()> {
-        let ended = self.machines.all.iter().map(|one| one.engine.end_all(Some(&in_stack(service)), code, cause));
+        let ended = self.machines.all.iter().map(|one| one.engine.end_all(Some(&self.in_stack(service)), code, cause));
         ensure!(ended.sum::<usize>() > 0, "no container of {service} runs");
         Ok(())
     }
@@ -250,7 +286,7 @@ impl Shell {
     fn update(&self, service: &str, change: impl FnOnce(&mut ServiceUpdate)) -> Result<(), ControlError> {
         self.cluster.change(|world| {
             world.commit(|state, _| {
-                let old = services::find(state, &in_stack(service))?;
+                let old = services::find(state, &self.in_stack(service))?;
                 let mut update = ServiceUpdate::new(old.meta.version, old.spec.clone());
                 change(&mut update);
                 services::update(None, &old, update, state)
@@ -258,34 +294,20 @@ impl Shell {
         })
     }
 
-    fn remove(&self, name: &str) -> Result<(), ControlError> {
+    /// Removes a service by its name or its id.
+    pub fn remove(&self, name: &str) -> Result<(), ControlError> {
         self.cluster.change(|world| {
             world.commit(|state, rng| services::remove_for_client(&*services::find(state, name)?, state, rng))
         })
     }
-
-    /// As Docker's clients do, by the stack's label.
-    fn remove_stack(&self) -> Result<(), ControlError> {
-        let state = self.cluster.state();
-        let is_own = |labels: &Labels| labels.get(STACK_LABEL).is_some_and(|stack| stack == STACK);
-        for service in state.services().iter().filter(|one| is_own(&one.spec.annotations.labels)) {
-            self.remove(&service.spec.annotations.name)?;
-        }
-        let (secrets, configs, networks) = (state.secrets(), state.configs(), state.networks());
-        let secrets = secrets.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveSecret(one.id)));
-        let configs = configs.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveConfig(one.id)));
-        let networks = networks.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveNetwork(one.id)));
-        let mut own = secrets.chain(configs).chain(networks).filter(|(labels, _)| is_own(labels));
-        own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))?;
-        while let Some(one) = ShownConfig::all(&*self.cluster.state(), Some(STACK)).pop() {
-            self.cluster.change(|world| world.execute(one.removal().into()))?;
-        }
-        Ok(())
-    }
 }
 
-fn in_stack(service: &str) -> String {
-    format!("{STACK}_{service}")
+/// Removes `-e NAME` from a command.
+fn take_environment(words: &mut Vec<&str>) -> anyhow::Result<Option<Environment>> {
+    let Some(at) = words.iter().position(|word| *word == "-e") else { return Ok(None) };
+    words.remove(at);
+    ensure!(at < words.len(), "write -e NAME");
+    Ok(Some(Environment { name: words.remove(at).into(), has_override: false }))
 }
 
 /// Ids change with the order in which they are drawn, which is no rule.

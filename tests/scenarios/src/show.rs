@@ -3,35 +3,39 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use skep_backend::Documents;
-use skep_backend::control::ManagerStatus;
-use skep_backend::exposure::Exposure;
+use skep_backend::swarm::ManagerStatus;
+use skep_control::Documents;
+use skep_core::exposure::Exposure;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
 use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{Task, TaskState};
 
-use crate::shell::{Output, STACK, Shell};
+use crate::shell::{Output, Shell};
 
 impl Shell {
     pub async fn history(&self) -> anyhow::Result<Output> {
-        let revisions = self.stacks.revisions(STACK).await?;
+        let revisions = self.stacks.revisions(&self.stack()).await?;
         Ok(revisions.iter().map(|one| format!("{}: {} ({})", one.number, one.status(), one.summary)).collect())
     }
 
     /// The tasks that are wanted or still run, or else the last one of a service.
     pub fn tasks(&self, with_nodes: bool) -> Output {
-        let (state, mut lines) = (self.cluster.state(), Vec::new());
+        let state = self.cluster.state();
+        let mut lines = Vec::new();
         for service in state.services() {
-            let (name, mut tasks) = (&service.spec.annotations.name, state.tasks_of(service.id));
+            let name = &service.spec.annotations.name;
+            let mut tasks = state.tasks_of(service.id);
             let last = tasks.iter().max_by_key(|task| task.meta.created_at).cloned();
             tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
             if tasks.is_empty() {
                 tasks.extend(last.filter(|task| task.desired != TaskState::Remove));
             }
-            lines.extend(tasks.is_empty().then(|| format!("{name}: no task")));
+            if tasks.is_empty() {
+                lines.push(format!("{name}: no task"));
+            }
             for task in tasks {
-                let node = task.node.and_then(|id| state.node(id)).filter(|_| with_nodes);
+                let node = if with_nodes { task.node.and_then(|id| state.node(id)) } else { None };
                 let node = node.map(|node| format!(" on {}", node.description.hostname)).unwrap_or_default();
                 lines.push(format!("{name}: {} {}{node}", task.spec.containers[0].image, condition(&task)));
             }
@@ -60,21 +64,25 @@ impl Shell {
     }
 
     pub fn protection(&self) -> Output {
-        let (exposure, now) = (Exposure::of(&*self.cluster.state(), STACK), self.cluster.now());
+        let exposure = Exposure::of(&self.cluster.state(), &self.stack());
+        let now = self.cluster.now();
         exposure.data.iter().map(|one| format!("{} on {}: {}", one.name, one.node, one.loss_with_node(now))).collect()
     }
 
     pub fn findings(&self) -> Output {
-        let (state, mut managers) = (self.cluster.state(), BTreeMap::<_, ManagerStatus>::new());
+        let state = self.cluster.state();
+        let mut managers = BTreeMap::<_, ManagerStatus>::new();
         for machine in &self.machines.all {
             let Some(membership) = state.node(machine.id).and_then(|node| node.manager) else { continue };
             let reachable = machine.is_on();
             let leader = reachable && !managers.values().any(|other| other.leader);
             managers.insert(machine.id, ManagerStatus { leader, reachable, lags: false, address: membership.address });
         }
-        let found = findings::find(&Overview::new(&*state, &managers), &Outputs::new());
-        let mut lines = Vec::from_iter(found.iter().map(|one| format!("{:?}: {}", one.code, one.problem)));
-        lines.extend(lines.is_empty().then(|| "no findings".into()));
+        let found = findings::find(&Overview::new(&state, &managers), &Outputs::new());
+        let mut lines: Vec<_> = found.iter().map(|one| format!("{:?}: {}", one.code, one.problem)).collect();
+        if lines.is_empty() {
+            lines.push("no findings".into());
+        }
         lines
     }
 }

@@ -98,7 +98,8 @@ pub fn changes(before: &State, after: &State) {
     if !TRACE.with_borrow(|trace| trace.is_printed) {
         return;
     }
-    let (old, new) = (summary(before), summary(after));
+    let old = summary(before);
+    let new = summary(after);
     for (id, text) in new.iter().filter(|(id, text)| old.get(*id) != Some(*text)) {
         eprintln!("{:8.3}     {text} {id}", sys::elapsed().as_secs_f64());
     }
@@ -109,8 +110,10 @@ pub fn changes(before: &State, after: &State) {
 
 fn summary(state: &State) -> BTreeMap<String, String> {
     let nodes = state.nodes().values().map(|node| {
-        let (name, raft_id) = (&node.description.hostname, node.manager.map(|manager| manager.raft_id));
-        let (role, availability) = (node.spec.role, node.spec.availability);
+        let name = &node.description.hostname;
+        let raft_id = node.manager.map(|manager| manager.raft_id);
+        let role = node.spec.role;
+        let availability = node.spec.availability;
         (node.id.to_string(), format!("node {name} {:?} {availability:?} {role:?} {raft_id:?}", node.state))
     });
     let services = state.services().values().map(|service| {
@@ -161,7 +164,9 @@ impl<S: Subscriber> Layer<S> for Logs {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut line = Line::default();
         event.record(&mut line);
-        Situation::logged_as(&line.message).into_iter().for_each(reach);
+        if let Some(situation) = Situation::logged_as(&line.message) {
+            reach(situation);
+        }
         let host = HOST.with_borrow(Clone::clone);
         detail(format_args!("  {host}: {}{:.1000}", line.message, line.fields));
     }

@@ -155,7 +155,9 @@ fn a_service_waits_in_the_cluster(project: &Project<'_>) {
             project.lab.docker("m1", &["inspect", "--format", "{{.Status.Timestamp}}", id.lines().next().unwrap()]);
         at.unwrap()
     };
-    let (db, migrate, web) = (started("order_db"), started("order_migrate"), started("order_web"));
+    let db = started("order_db");
+    let migrate = started("order_migrate");
+    let web = started("order_web");
     assert!(db < migrate && migrate < web, "{db} {migrate} {web}");
     project.skep(&["stack", "rm", "order"]).unwrap();
 }
@@ -209,7 +211,7 @@ fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
     lab.docker("m1", &format!("stack deploy --detach=true -c {path} both")).unwrap();
     let said = project.skep(&["apply", "-d", "--stack", "both", "-f", path, "--dry-run"]).unwrap();
     // Compose's meaning needs a label and a record of the storage.
-    let changes = Vec::from_iter(said.lines().filter(|line| !line.starts_with("note: ")));
+    let changes: Vec<_> = said.lines().filter(|line| !line.starts_with("note: ")).collect();
     let label = "    label skep.reachable: (none) -> started";
     assert_eq!(changes, ["~ change service both_web", label, "stack both: 1 to change"]);
     let services = ["both_web", "both_all", "both_job"];
@@ -244,12 +246,17 @@ fn normalised(spec: &Value) -> Value {
             let value = |key: &str, value: &Value| {
                 let mut value = normalised(value);
                 // skep creates missing directories, as Compose does.
-                if key == "BindOptions" && value["CreateMountpoint"] == true {
-                    value.as_object_mut().into_iter().for_each(|options| drop(options.remove("CreateMountpoint")));
+                if key == "BindOptions"
+                    && value["CreateMountpoint"] == true
+                    && let Some(options) = value.as_object_mut()
+                {
+                    options.remove("CreateMountpoint");
                 }
                 // The order of aliases is irrelevant.
-                if key == "Aliases" {
-                    value.as_array_mut().into_iter().for_each(|names| names.sort_by_key(Value::to_string));
+                if key == "Aliases"
+                    && let Some(names) = value.as_array_mut()
+                {
+                    names.sort_by_key(Value::to_string);
                 }
                 value
             };

@@ -11,7 +11,7 @@ use skep_archive::unpack::{Decompressed, Entry, Kind, TarStream};
 use skep_archive::{ArchiveError, Extract, Limits, Node, Packer, extract, open_folder, resolve, write_changes};
 use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::mount_namespace::MountNamespace;
-use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi};
+use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi, Writable};
 use skep_engine::runtime::users::Accounts;
 
 use super::mode::ChangeMode;
@@ -22,7 +22,7 @@ const SET_GROUP: u32 = 0o2000;
 
 /// Where sources go, and how.
 #[derive(Debug, Clone, Default)]
-pub struct Target {
+pub struct CopyTarget {
     /// Absolute path.
     pub path: String,
     /// Sources go below it even if it does not exist yet.
@@ -43,7 +43,7 @@ pub struct Target {
 pub struct Copy<'a> {
     /// The files of the layers below.
     pub lower: &'a Merged,
-    pub target: &'a Target,
+    pub target: &'a CopyTarget,
     /// Fails to cancel the copy.
     pub go_on: &'a dyn Fn() -> io::Result<()>,
 }
@@ -79,7 +79,7 @@ pub fn make_directories(
     at: i64,
     out: &mut dyn Write,
 ) -> Result<(), ArchiveError> {
-    let target = Target { owner, ..Target::default() };
+    let target = CopyTarget { owner, ..CopyTarget::default() };
     let copy = Copy { lower, target: &target, go_on: &|| Ok(()) };
     let mut layer = Layer::new(&copy, out, at);
     for path in paths {
@@ -173,7 +173,7 @@ impl Copy<'_> {
         }
         let empty = [mounted.clone()];
         let layers = if layers.is_empty() { &empty[..] } else { layers };
-        let overlay = Overlay { layers, writable: Some((&upper, &kernel)), target: &mounted };
+        let overlay = Overlay { layers, writable: Some(Writable { upper: &upper, work: &kernel }), target: &mounted };
         let (namespace, root) = MountNamespace::create(&mounted, || {
             overlay.mount(OverlayApi::default())?;
             rootfs::hold(&mounted)
@@ -191,7 +191,7 @@ impl Copy<'_> {
         make_directories(self.lower, std::slice::from_ref(&self.target.path), self.target.owner, at, &mut directory)?;
         directory.rewind()?;
         into(directory, b"", None)?;
-        let target = Target { is_directory: true, ..self.target.clone() };
+        let target = CopyTarget { is_directory: true, ..self.target.clone() };
         for source in sources {
             if is_archive(&source.node) {
                 if !self.target.filter.excludes(source, b"") {
@@ -315,7 +315,9 @@ impl<'a, 'o> Layer<'a, 'o> {
         if let Some(owner) = self.copy.target.owner.or((!self.copy.target.keeps_owner).then_some((0, 0))) {
             (entry.uid, entry.gid) = owner;
         }
-        if let Some(mode) = self.copy.target.mode.as_ref().filter(|_| entry.kind != Kind::Symlink) {
+        if let Some(mode) = self.copy.target.mode.as_ref()
+            && entry.kind != Kind::Symlink
+        {
             entry.mode = mode.apply(entry.mode, entry.kind == Kind::Directory);
         }
         if node.is_dir() {
@@ -336,7 +338,7 @@ mod tests {
     use crate::files::{Wildcards, find};
 
     /// Paths in the layer with kind, mode, owner and content.
-    fn copied(lower: &Path, from: &Path, patterns: &[&str], target: Target) -> Result<Vec<String>, String> {
+    fn copied(lower: &Path, from: &Path, patterns: &[&str], target: CopyTarget) -> Result<Vec<String>, String> {
         let lower = Merged::open(&[lower.to_owned()], lower, OverlayApi::default()).unwrap();
         let root = open_folder(from).unwrap();
         let found = |pattern: &&str| find(&root, pattern, Wildcards::Names, &Ignore::default()).unwrap();
@@ -355,8 +357,8 @@ mod tests {
         Ok(shown)
     }
 
-    fn to(path: &str) -> Target {
-        Target { path: path.to_owned(), is_directory: path.ends_with('/'), ..Target::default() }
+    fn to(path: &str) -> CopyTarget {
+        CopyTarget { path: path.to_owned(), is_directory: path.ends_with('/'), ..CopyTarget::default() }
     }
 
     fn tree(files: &[&str]) -> tempfile::TempDir {
@@ -371,9 +373,11 @@ mod tests {
 
     #[test]
     fn a_target_is_a_file_or_a_directory_as_with_docker() {
-        let (lower, from) = (tree(&["app/old", "file"]), tree(&["a", "d/b", "d/e/c"]));
+        let lower = tree(&["app/old", "file"]);
+        let from = tree(&["a", "d/b", "d/e/c"]);
         symlink("/app", lower.path().join("link")).unwrap();
-        let (lower, from) = (lower.path(), from.path());
+        let lower = lower.path();
+        let from = from.path();
         let copied = |patterns: &[&str], target| copied(lower, from, patterns, target).map(|all| all.join("|"));
         assert_eq!(copied(&["a"], to("/x/y")), Ok("x/ 755 0:0|x/y 644 0:0 a".into()));
         assert_eq!(copied(&["a"], to("/x/")), Ok("x/ 755 0:0|x/a 644 0:0 a".into()));
@@ -388,22 +392,24 @@ mod tests {
 
     #[test]
     fn options_change_owners_modes_and_paths() {
-        let (lower, from) = (tree(&[]), tree(&["d/e/c", "d/x.md"]));
+        let lower = tree(&[]);
+        let from = tree(&["d/e/c", "d/x.md"]);
         let copied = |target| copied(lower.path(), from.path(), &["d/./e", "d/x.md"], target).unwrap().join("|");
-        let owned = Target { owner: Some((5, 6)), mode: Some("600".parse().unwrap()), ..to("/n/") };
+        let owned = CopyTarget { owner: Some((5, 6)), mode: Some("600".parse().unwrap()), ..to("/n/") };
         assert_eq!(copied(owned), "n/ 600 5:6|n/c 600 5:6 d/e/c|n/x.md 600 5:6 d/x.md");
-        let parents = Target { parents: true, ..to("/n/") };
+        let parents = CopyTarget { parents: true, ..to("/n/") };
         assert_eq!(copied(parents), "n/ 755 0:0|n/e/ 755 0:0|n/e/c 644 0:0 d/e/c|n/d/ 755 0:0|n/d/x.md 644 0:0 d/x.md");
         let filter = Filter { exclude: Ignore::new(&["c".into()]).unwrap(), ..Filter::default() };
-        assert_eq!(copied(Target { filter, ..to("/n/") }), "n/ 755 0:0|n/x.md 644 0:0 d/x.md");
+        assert_eq!(copied(CopyTarget { filter, ..to("/n/") }), "n/ 755 0:0|n/x.md 644 0:0 d/x.md");
         let filter = Filter { ignore: Ignore::new(&["d/*\n!d/e".into(), "d/x*".into()]).unwrap(), ..Filter::default() };
-        assert_eq!(copied(Target { filter, ..to("/n/") }), "n/ 755 0:0|n/c 644 0:0 d/e/c");
+        assert_eq!(copied(CopyTarget { filter, ..to("/n/") }), "n/ 755 0:0|n/c 644 0:0 d/e/c");
     }
 
     #[test]
     fn new_directories_are_made_as_by_mkdir() {
         use std::os::unix::fs::{MetadataExt, PermissionsExt};
-        let (lower, from) = (tree(&["shared/old"]), tree(&["private/a", "b", "c"]));
+        let lower = tree(&["shared/old"]);
+        let from = tree(&["private/a", "b", "c"]);
         fs::set_permissions(from.path().join("private"), fs::Permissions::from_mode(0o700)).unwrap();
         fs::set_permissions(lower.path().join("shared"), fs::Permissions::from_mode(0o2775)).unwrap();
         let group = fs::metadata(lower.path().join("shared")).unwrap().gid();

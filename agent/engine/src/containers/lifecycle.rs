@@ -16,7 +16,7 @@ use super::record::Record;
 use super::run::{self, Paths};
 use super::shim::Connection;
 use super::stop::KILL_TIMEOUT;
-use super::{ContainerError, Containers, EventKind, NewContainer, WaitCondition, blocking, copy_up};
+use super::{ContainerError, Containers, Departed, EventKind, NewContainer, WaitCondition, blocking, copy_up};
 use crate::log_drivers::with_default;
 use crate::runtime::mounts;
 use crate::runtime::quota;
@@ -50,7 +50,8 @@ impl Containers {
         }
         self.inner.config.runtimes.find(&new.config.isolation.runtime).map_err(ContainerError::Invalid)?;
         mounts::check_targets(&new.mounts).map_err(invalid)?;
-        let (id, name) = (new.config.id, new.config.name.clone());
+        let id = new.config.id;
+        let name = new.config.name.clone();
         let paths = Paths { dir: self.inner.config.root.join(id.to_string()) };
         let now = (self.inner.config.clock)();
         new.config.log = with_default(new.config.log, self.inner.config.log.as_ref());
@@ -67,7 +68,8 @@ impl Containers {
         // Holds the operation lock until everything is on disk, so that an incomplete container cannot be started.
         let mut run_state = entry.run_state.lock().await;
         self.insert(&entry, &name)?;
-        let (written, all) = (entry.clone(), self.inner.config.root.clone());
+        let written = entry.clone();
+        let all = self.inner.config.root.clone();
         let permit = self.inner.permits.acquire().await;
         let made = blocking(move || {
             let failed = |e| ContainerError::internal("writing the container's files", e);
@@ -127,9 +129,14 @@ impl Containers {
 
     /// Cleans up after the run in the background, because unmounting and removing cgroups wait for the kernel.
     pub(super) fn clean_up(&self, entry: &Arc<Entry>, run_state: &mut RunState, shim_is_left: bool) {
-        let (inner, id, paths) = (self.inner.clone(), entry.id.to_string(), entry.paths.clone());
-        let (gone, cgroups) = (tokio::sync::oneshot::channel(), self.cgroups_of(entry));
-        let (files, unmounting, root) = (entry.paths.clone(), run_state.unmounting.take(), entry.replace_root(None));
+        let inner = self.inner.clone();
+        let id = entry.id.to_string();
+        let paths = entry.paths.clone();
+        let gone = tokio::sync::oneshot::channel();
+        let cgroups = self.cgroups_of(entry);
+        let files = entry.paths.clone();
+        let unmounting = run_state.unmounting.take();
+        let root = entry.replace_root(None);
         let processes = skep_io::task::spawn(async move {
             if shim_is_left && let Ok(mut shim) = Connection::open(&paths.run()).await {
                 // The shim's answer is that it exits.
@@ -173,7 +180,9 @@ impl Containers {
         let old = entry.record().config.name;
         entry.update(|record| {
             name.clone_into(&mut record.config.name);
-            record.config.identity.iter_mut().for_each(|identity| name.clone_into(&mut identity.name));
+            if let Some(identity) = &mut record.config.identity {
+                name.clone_into(&mut identity.name);
+            }
         });
         drop(index);
         self.publish(id, EventKind::Rename { old });
@@ -244,9 +253,12 @@ impl Containers {
         if let Some(Err(error)) = join(processes).await {
             tracing::warn!(container.id = %id, %error, "ending the processes of the last run");
         }
-        let (cgroups, paths, name) = (self.cgroups_of(&entry), entry.paths.clone(), id.to_string());
+        let cgroups = self.cgroups_of(&entry);
+        let paths = entry.paths.clone();
+        let name = id.to_string();
         let trash = self.trash(&name);
-        let (moved, inner) = (trash.clone(), self.inner.clone());
+        let moved = trash.clone();
+        let inner = self.inner.clone();
         let log = inner
             .history
             .get()
@@ -295,16 +307,18 @@ impl Containers {
 
     fn note_departure(&self, id: ContainerId, exit_code: i32) {
         let mut index = self.inner.index.write();
-        let expired = index.departed.partition_point(|(_, at, _)| at.elapsed() > REMEMBERED);
+        let expired = index.departed.partition_point(|departed| departed.at.elapsed() > REMEMBERED);
         index.departed.drain(..expired);
-        index.departed.push_back((id, std::time::Instant::now(), exit_code));
+        index.departed.push_back(Departed { id, at: std::time::Instant::now(), exit_code });
     }
 
     /// The exit code of a container that has just removed itself. Clients such as Ansible wait for a container only
     /// after its start, and count on the time that Docker needs for the removal.
     pub fn exit_code_of_departed(&self, id: ContainerId) -> Option<i32> {
         let index = self.inner.index.read();
-        index.departed.iter().find(|(other, at, _)| *other == id && at.elapsed() <= REMEMBERED).map(|(.., code)| *code)
+        let departed =
+            index.departed.iter().find(|departed| departed.id == id && departed.at.elapsed() <= REMEMBERED)?;
+        Some(departed.exit_code)
     }
 
     /// Waits until `condition` holds. The subscription exists when this returns; the future returns exit code and error
@@ -346,7 +360,8 @@ pub(super) fn unmount_on_node(entry: &Entry, run_state: &mut RunState) {
 /// Waits until the last run is cleaned up.
 pub(super) async fn finish_cleanup(run_state: &mut RunState) -> std::io::Result<()> {
     let (processes, files) = run_state.cleanup.take().unzip();
-    let (processes, files) = (join(processes).await, join(files).await);
+    let processes = join(processes).await;
+    let files = join(files).await;
     processes.unwrap_or(Ok(())).and(files.unwrap_or(Ok(())))
 }
 

@@ -26,11 +26,19 @@ pub struct Entry {
     pub is_open: bool,
 }
 
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TimeSpan {
+    pub earliest: u64,
+    pub latest: u64,
+}
+
 impl Lines {
     pub fn push(&mut self, at: u64, is_stderr: bool, bytes: &[u8]) {
         let is_open = !bytes.ends_with(b"\n");
         self.text.extend_from_slice(bytes);
-        self.text.extend(is_open.then_some(b'\n'));
+        if is_open {
+            self.text.push(b'\n');
+        }
         self.entries.push(Entry { at, end: self.text.len(), is_stderr, is_open });
     }
 
@@ -39,10 +47,9 @@ impl Lines {
         self.text.len() + self.entries.len() * size_of::<Entry>()
     }
 
-    /// The earliest and the latest time.
-    pub fn span(&self) -> Option<(u64, u64)> {
+    pub fn span(&self) -> Option<TimeSpan> {
         let times = || self.entries.iter().map(|entry| entry.at);
-        times().min().zip(times().max())
+        Some(TimeSpan { earliest: times().min()?, latest: times().max()? })
     }
 
     pub fn line(&self, index: usize) -> Line {
@@ -52,9 +59,13 @@ impl Lines {
 
     /// The indices of the lines in the query's time that match.
     pub fn select(&self, query: &HistoryQuery, pattern: Option<&Pattern>) -> Vec<usize> {
-        let (mut found, mut index, mut searches) = (Vec::new(), 0, 0);
+        let mut found = Vec::new();
+        let mut index = 0;
+        let mut searches = 0;
         while index < self.entries.len() {
-            if let Some(pattern) = pattern.filter(|_| searches < WHOLE_SEARCHES) {
+            if let Some(pattern) = pattern
+                && searches < WHOLE_SEARCHES
+            {
                 searches += 1;
                 let start = self.range(index).start;
                 let Some(offset) = pattern.candidate(&self.text[start..]) else { break };

@@ -15,17 +15,22 @@ use super::{History, json_lines, number_of, paths_in};
 const DAY: u64 = 86_400;
 const SECOND: u64 = 1_000_000_000;
 
-/// The node's id, the stack and the service.
-pub type Key = (String, String, String);
+/// A service on a node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LoadKey {
+    pub node_id: String,
+    pub stack: String,
+    pub service: String,
+}
 
 /// The sums of the current step.
 #[derive(Default)]
-pub struct Step {
+pub struct StepSums {
     /// Its beginning, in seconds.
     at: u64,
     samples: u64,
-    sums: BTreeMap<Key, StepLoad>,
-    requests: BTreeMap<Key, Counts>,
+    sums: BTreeMap<LoadKey, StepLoad>,
+    requests: BTreeMap<LoadKey, Counts>,
 }
 
 /// One step.
@@ -42,14 +47,14 @@ struct Stored {
     requests: Vec<(String, String, Counts)>,
 }
 
-impl Step {
+impl StepSums {
     fn stored(&self) -> Vec<Stored> {
         let mut nodes = BTreeMap::<&String, Stored>::new();
-        for ((node, stack, service), sum) in &self.sums {
+        for (LoadKey { node_id: node, stack, service }, sum) in &self.sums {
             let StepLoad { cpu, memory, peak_memory } = sum.mean(self.samples);
             nodes.entry(node).or_default().services.push((stack.clone(), service.clone(), cpu, memory, peak_memory));
         }
-        for ((node, stack, service), counts) in &self.requests {
+        for (LoadKey { node_id: node, stack, service }, counts) in &self.requests {
             nodes.entry(node).or_default().requests.push((stack.clone(), service.clone(), counts.clone()));
         }
         nodes.into_iter().map(|(node, stored)| Stored { at: self.at, node_id: node.clone(), ..stored }).collect()
@@ -58,7 +63,7 @@ impl Step {
 
 impl History {
     /// Adds answers of the gateway to the next measurement. It never waits for the disk.
-    pub fn record_requests(&self, key: Key, counts: &Counts) {
+    pub fn record_requests(&self, key: LoadKey, counts: &Counts) {
         if !self.limits.keep.is_zero() && counts.requests() > 0 {
             self.answered.lock().entry(key).or_default().add(counts);
         }
@@ -69,11 +74,12 @@ impl History {
         if self.limits.keep.is_zero() {
             return Ok(());
         }
-        let (at, mut step) = (step_of(now.0 / 1000, LOAD_STEP_SECONDS), self.step.lock());
+        let at = step_of(now.0 / 1000, LOAD_STEP_SECONDS);
+        let mut step = self.step.lock();
         let ended = if step.at == at {
             Vec::new()
         } else {
-            std::mem::replace(&mut *step, Step { at, ..Step::default() }).stored()
+            std::mem::replace(&mut *step, StepSums { at, ..StepSums::default() }).stored()
         };
         step.samples += 1;
         for (key, counts) in std::mem::take(&mut *self.answered.lock()) {
@@ -81,7 +87,8 @@ impl History {
         }
         for (origin, point) in points {
             let load = StepLoad { cpu: point.cpu.into(), memory: point.memory, peak_memory: point.memory };
-            step.sums.entry((origin.node_id, origin.stack, origin.service)).or_default().add(load);
+            let key = LoadKey { node_id: origin.node_id, stack: origin.stack, service: origin.service };
+            step.sums.entry(key).or_default().add(load);
         }
         let path = |stored: &Stored| self.root.join(format!("load/{}.jsonl", stored.at / DAY));
         ended.iter().try_for_each(|stored| json_lines::append(&path(stored), stored).map(drop))
@@ -94,7 +101,9 @@ impl History {
         let since = step_of(query.since.unwrap_or_default() / SECOND, LOAD_STEP_SECONDS);
         let until = step_of((query.until.unwrap_or(u64::MAX) / SECOND).min(now.0 / 1000), LOAD_STEP_SECONDS);
         // The current step may be stored while the files are read, and must count once.
-        let (mut history, mut points, mut taken) = (LoadHistory::default(), 0, None);
+        let mut history = LoadHistory::default();
+        let mut points = 0;
+        let mut taken = None;
         let mut take = |stored: Stored| {
             if stored.node_id != query.node_id || !(since..=until).contains(&stored.at) || points > MAX_LOAD_POINTS {
                 return;
@@ -112,7 +121,8 @@ impl History {
                     .add(StepLoad { cpu, memory, peak_memory });
                 }
             }
-            for (_, service, counts) in stored.requests.into_iter().filter(|one| query.selects_service(&one.0, &one.1))
+            for (_, service, counts) in
+                stored.requests.into_iter().filter(|(stack, service, _)| query.selects_service(stack, service))
             {
                 let series = history.requests.entry(service).or_default();
                 points += usize::from(!series.contains_key(&step_of(stored.at, length)));

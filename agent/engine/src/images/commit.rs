@@ -17,7 +17,7 @@ use super::archive::archive_error;
 use super::catalog::StoredImage;
 use super::document::{Descriptor, Document, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::lease::Lease;
 
 const CONTEXT: &str = "cannot write the layer";
@@ -53,7 +53,7 @@ pub struct NewLayer {
 
 /// A step in the history (OCI image-spec, config.md).
 #[derive(Serialize)]
-struct Step<'a> {
+struct HistoryEntry<'a> {
     created: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     created_by: &'a str,
@@ -75,7 +75,9 @@ impl Images {
         if name.as_ref().is_some_and(|name| name.digest().is_some()) {
             return Err(ImageError::Invalid("cannot import digest reference".into()));
         }
-        name.iter().try_for_each(super::refuse_ambiguous)?;
+        if let Some(name) = &name {
+            super::refuse_ambiguous(name)?;
+        }
         let base: Digest = commit.base.parse().map_err(|_| ImageError::NotFound(commit.base.clone()))?;
         let lease = Arc::new(self.0.pins.lease());
         // Also an image that was removed by force: the container still has it.
@@ -87,7 +89,8 @@ impl Images {
         let stored = found(&self.0.catalog.state())?;
         let layer = self.make_layer(&lease, layer).await?;
         let ancestors = [&[base], &stored.record.ancestors[..]].concat();
-        let (images, writing) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let writing = lease.clone();
         let pending = blocking(move || images.describe(&writing, &stored, &commit, layer)).await?;
         let stored = self
             .install_derived(&lease, pending, name.into_iter().collect(), Some((self.0.clock)().0), ancestors)
@@ -130,8 +133,9 @@ impl Images {
         let Document::Manifest(manifest) = Document::parse(&self.0.content.read(&base.record.manifest)?)? else {
             return Err(ImageError::Malformed(format!("{} is no manifest", base.record.manifest)));
         };
-        let (mut layers, mut blobs, mut diff_ids) =
-            (manifest.layers, base.record.blobs.clone(), base.document.layers.clone());
+        let mut layers = manifest.layers;
+        let mut blobs = base.record.blobs.clone();
+        let mut diff_ids = base.document.layers.clone();
         layers.iter_mut().for_each(|layer| layer.media_type = oci_type(&layer.media_type));
         let is_empty = layer.diff_id == Digest::of(&EMPTY_LAYER) && !diff_ids.is_empty();
         if !is_empty {
@@ -141,7 +145,7 @@ impl Images {
         }
         let now = i64::try_from((self.0.clock)().0).unwrap_or(i64::MAX);
         let created = jiff::Timestamp::from_millisecond(now).unwrap_or(jiff::Timestamp::MAX).to_string();
-        let step = Step {
+        let step = HistoryEntry {
             created: &created,
             created_by: &commit.created_by,
             author: &commit.author,
@@ -166,7 +170,7 @@ impl Images {
             made["author"] = commit.author.as_str().into();
         }
         let document = made.to_string();
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs, document })
     }
 }

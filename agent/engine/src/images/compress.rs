@@ -18,6 +18,7 @@ use super::archive::archive_error;
 use super::catalog::{ImageRecord, StoredImage};
 use super::document::{Descriptor, Document, OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
 use super::error::{ImageError, blocking};
+use super::install::WrittenManifest;
 use super::lease::Lease;
 
 /// Bytes read at once.
@@ -42,7 +43,9 @@ impl Images {
             Ok::<_, ImageError>((*layer, self.convert(*layer, *layer, Compression::Gzip, None, lease).await?))
         });
         let made = futures_util::future::try_join_all(compress).await?;
-        let (images, image, lease) = (self.clone(), image.clone(), lease.clone());
+        let images = self.clone();
+        let image = image.clone();
+        let lease = lease.clone();
         blocking(move || images.replace_layers(&image, &made, &lease)).await
     }
 
@@ -71,7 +74,7 @@ impl Images {
             return Ok(image.clone());
         }
         let blobs = layers.iter().map(|layer| layer.digest).collect();
-        let (id, manifest) =
+        let WrittenManifest { id, manifest } =
             self.write_annotated(lease, image.record.document.as_bytes(), layers, before.annotations)?;
         let record = ImageRecord { manifest, blobs, index: None, ..image.record.clone() };
         let stored = Arc::new(StoredImage::new(record)?);
@@ -94,11 +97,14 @@ impl Images {
         lease: &Arc<Lease>,
     ) -> Result<Descriptor, ImageError> {
         let slot = self.0.unpack_slots.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let (images, lease) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let lease = lease.clone();
         blocking(move || {
             let _slot = slot;
             let content = &images.0.content;
-            if let Some(known) = level.is_none().then(|| images.known_blob(&diff_id, method, &lease)).flatten() {
+            if level.is_none()
+                && let Some(known) = images.known_blob(&diff_id, method, &lease)
+            {
                 return Ok(known);
             }
             let fail = |e| ImageError::io("compress", &content.path(&from), e);
@@ -126,7 +132,8 @@ impl Images {
 
     /// The layer's blob from another image that has it in this form.
     fn known_blob(&self, diff_id: &Digest, method: Compression, lease: &Lease) -> Option<Descriptor> {
-        let (state, content) = (self.0.catalog.state(), &self.0.content);
+        let state = self.0.catalog.state();
+        let content = &self.0.content;
         let mut layers = state.images.values().flat_map(|image| image.document.layers.iter().zip(&image.record.blobs));
         let has_form = |blob| content.layer_type(blob).is_ok_and(|found| found == layer_type(method));
         let (_, blob) = layers.find(|(layer, blob)| *layer == diff_id && has_form(*blob))?;

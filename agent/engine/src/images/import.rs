@@ -12,7 +12,7 @@ use super::Images;
 use super::archive::{archive_error, with_reader};
 use super::document::{Descriptor, NewHistory, NewImage, NewRootfs, OCI_LAYER, RawConfig};
 use super::error::ImageError;
-use super::install::PendingImage;
+use super::install::{PendingImage, WrittenManifest};
 use super::instructions::apply_changes;
 use super::lease::Lease;
 use super::load::copy;
@@ -38,7 +38,9 @@ impl Images {
     /// [`ImageError::Invalid`] for a change that cannot be applied, [`ImageError::Archive`].
     pub async fn import(&self, upload: Upload, import: Import) -> Result<String, ImageError> {
         let name = import.reference.as_deref().map(str::parse::<Reference>).transpose()?;
-        name.iter().try_for_each(super::refuse_ambiguous)?;
+        if let Some(name) = &name {
+            super::refuse_ambiguous(name)?;
+        }
         if name.as_ref().is_some_and(|name| name.digest().is_some()) {
             return Err(ImageError::Invalid("cannot import digest reference".into()));
         }
@@ -49,7 +51,8 @@ impl Images {
             return Err(ImageError::Invalid(format!("operating system is not supported: {}", platform.os)));
         }
         let lease = Arc::new(self.0.pins.lease());
-        let (images, reading) = (self.clone(), lease.clone());
+        let images = self.clone();
+        let reading = lease.clone();
         let pending =
             with_reader(upload, move |reader| images.read_root(reader, &config, &platform, &import.message, &reading))
                 .await?;
@@ -87,7 +90,7 @@ impl Images {
         };
         let document = serde_json::to_string(&document).expect("a configuration is JSON");
         let layers = vec![Descriptor::new(OCI_LAYER, diff_id, size)];
-        let (id, manifest) = self.write_manifest(lease, document.as_bytes(), layers)?;
+        let WrittenManifest { id, manifest } = self.write_manifest(lease, document.as_bytes(), layers)?;
         Ok(PendingImage { id, manifest, index: None, blobs: vec![diff_id], document })
     }
 }

@@ -14,7 +14,8 @@ fn name(entry: &str) -> &str {
 
 /// The given variables, then those of `defaults` that they do not set. A name without `=` removes a variable.
 pub(super) fn merge_env(given: &[String], defaults: &[String]) -> Vec<String> {
-    let (mut merged, mut positions) = (Vec::new(), HashMap::new());
+    let mut merged = Vec::new();
+    let mut positions = HashMap::new();
     for entry in given {
         match *positions.entry(name(entry)).or_insert(merged.len()) {
             at if at < merged.len() => merged[at] = entry,
@@ -43,7 +44,8 @@ pub fn process_env(
     process: &ResolvedProcess,
     tty: bool,
     home: &str,
-    (linked, extra): (&[String], &[String]),
+    linked: &[String],
+    extra: &[String],
 ) -> Vec<String> {
     let mut own = vec![DEFAULT_PATH.to_owned(), format!("HOSTNAME={}", process.hostname)];
     if tty {
@@ -70,6 +72,6 @@ mod tests {
             ContainerSpec { env: ["HOSTNAME", "HOME=", "A", "A=1"].map(String::from).into(), ..Default::default() };
         let process = ResolvedProcess { env: merge_env(&spec.env, &[]), ..Default::default() };
         let extra: Vec<String> = removed(&spec, &process).cloned().collect();
-        assert_eq!(process_env(&process, false, "/root", (&[], &extra)), [DEFAULT_PATH, "HOME=/root", "A=1"]);
+        assert_eq!(process_env(&process, false, "/root", &[], &extra), [DEFAULT_PATH, "HOME=/root", "A=1"]);
     }
 }

@@ -66,10 +66,10 @@ fn variables_come_from_docker_then_the_container_then_the_image() {
     c.spec.env = vec!["B=1".into(), "A=given".into(), "B=2".into()];
     let process = resolve_process(&c, &image()).unwrap();
     assert_eq!(process.env, ["B=2", "A=given", "PATH=/bin"]);
-    let env = process_env(&process, true, "/root", (&[], &["C=exec".into()]));
+    let env = process_env(&process, true, "/root", &[], &["C=exec".into()]);
     assert_eq!(env, ["HOSTNAME=abababababab", "TERM=xterm", "HOME=/root", "C=exec", "B=2", "A=given", "PATH=/bin"]);
     let linked = ["DB_PORT=tcp://1.2.3.4:5".into(), "A=linked".into()];
-    let env = process_env(&process, false, "/", (&linked, &[]));
+    let env = process_env(&process, false, "/", &linked, &[]);
     assert_eq!(env, ["HOSTNAME=abababababab", "HOME=/", &linked[0], "B=2", "A=given", "PATH=/bin"]);
 }
 
@@ -143,7 +143,9 @@ fn an_empty_entry_point_removes_the_images_and_a_group_alone_keeps_its_user_only
     c.spec.user = ":7".into();
     assert_eq!(resolve_process(&c, &image).unwrap().user, ":7");
     let id = "1".repeat(25);
-    let (task, service, node) = (id.parse().unwrap(), id.parse().unwrap(), id.parse().unwrap());
+    let task = id.parse().unwrap();
+    let service = id.parse().unwrap();
+    let node = id.parse().unwrap();
     c.task = Some(skep_proto::model::engine::TaskOwner { task, service, node });
     let process = resolve_process(&c, &image).unwrap();
     assert_eq!(

@@ -26,9 +26,9 @@ const MAX_NAMES: usize = 128 << 20;
 
 /// An absolute path without links.
 #[derive(Debug, Clone)]
-pub struct Target(PathBuf);
+pub struct StoragePath(PathBuf);
 
-impl Target {
+impl StoragePath {
     /// The links in `root` are followed, as by a mount.
     pub fn new(root: &Path, below: &str) -> io::Result<Self> {
         Ok(Self(root.canonicalize()?.join(clean_relative(below)).components().collect()))
@@ -45,7 +45,8 @@ impl Target {
         if !node.is_dir() {
             return Ok(vec![entry(&node, self.name())?]);
         }
-        let (mut entries, mut walk) = (vec![entry(&node, b".")?], Walk::new(&node)?);
+        let mut entries = vec![entry(&node, b".")?];
+        let mut walk = Walk::new(&node)?;
         while let Some(child) = walk.next_node()? {
             entries.push(entry(&child, walk.path())?);
         }
@@ -62,8 +63,8 @@ impl Target {
         ))
     }
 
-    pub fn set_owner(&self, owner: (Option<u32>, Option<u32>), is_recursive: bool) -> Result<(), ArchiveError> {
-        set_owner(&open(&self.0)?, owner, is_recursive)?;
+    pub fn set_owner(&self, uid: Option<u32>, gid: Option<u32>, is_recursive: bool) -> Result<(), ArchiveError> {
+        set_owner(&open(&self.0)?, uid, gid, is_recursive)?;
         Ok(self.flush()?)
     }
 
@@ -113,7 +114,8 @@ fn open_for_reading(folder: &Node) -> io::Result<File> {
 }
 
 fn entry(node: &Node, name: &[u8]) -> io::Result<FileEntry> {
-    let (stat, text) = (node.stat(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+    let stat = node.stat();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok(FileEntry {
         name: text(name),
         mode: stat.st_mode,
@@ -125,7 +127,7 @@ fn entry(node: &Node, name: &[u8]) -> io::Result<FileEntry> {
     })
 }
 
-fn set_owner(top: &Node, (uid, gid): (Option<u32>, Option<u32>), is_recursive: bool) -> Result<(), ArchiveError> {
+fn set_owner(top: &Node, uid: Option<u32>, gid: Option<u32>, is_recursive: bool) -> Result<(), ArchiveError> {
     if [uid, gid].contains(&Some(u32::MAX)) {
         return Err(io::Error::other("that number is too large for a user or group").into());
     }

@@ -10,7 +10,7 @@ use rustix::fs::{self, FallocateFlags, FileType, FlockOperation, Mode};
 use rustix::io::Errno;
 use skep_archive::{ArchiveError, Extract, Limits, Node, Walk, extract};
 
-use super::{Target, clear, names, open, open_for_reading, remove, set_owner};
+use super::{StoragePath, clear, names, open, open_for_reading, remove, set_owner};
 use crate::sent_files::disk::{find, split};
 
 /// Always the same name, so that the next upload removes what a crash has left.
@@ -27,7 +27,7 @@ pub struct Upload {
 
 impl Upload {
     /// `markers` is the folder that [`Self::remove_abandoned`] reads.
-    pub fn receive(target: &Target, archive: impl Read, markers: &Path) -> Result<Self, ArchiveError> {
+    pub fn receive(target: &StoragePath, archive: impl Read, markers: &Path) -> Result<Self, ArchiveError> {
         let folder = target.folder_path();
         let upload = Self::lock(open(folder)?, markers.join(rand::random::<u64>().to_string()))?;
         // The target may be on another disk, which is not full.
@@ -35,8 +35,8 @@ impl Upload {
             tracing::warn!(%error, "cannot record an upload");
         }
         clear(&upload.stage)?;
-        let (root, limits) =
-            (upload.stage.as_fd().try_clone_to_owned()?, Limits { bytes: u64::MAX, entries: u64::MAX });
+        let root = upload.stage.as_fd().try_clone_to_owned()?;
+        let limits = Limits { bytes: u64::MAX, entries: u64::MAX };
         extract(archive, root, &Extract::default(), &limits, &|| Ok(()))?;
         Ok(upload)
     }
@@ -67,7 +67,7 @@ impl Upload {
     }
 
     /// The content of a folder is added to the target. A file replaces the target, or goes into it if that is a folder.
-    pub fn commit(self, target: &Target, keeps_owners: bool) -> Result<(), ArchiveError> {
+    pub fn commit(self, target: &StoragePath, keeps_owners: bool) -> Result<(), ArchiveError> {
         let [name] = &names(&self.stage)?[..] else {
             return Err(io::Error::other("the archive must have one file or folder at its top").into());
         };
@@ -76,13 +76,13 @@ impl Upload {
             Ok(folder) if folder.is_dir() && !top.is_dir() => (folder, &name[..]),
             _ => (target.parent()?, target.name()),
         };
-        if place((&self.stage, name), (&parent, new_name), keeps_owners)? {
-            let (into, mut walk) = (below(&parent, new_name)?, Walk::new(&top)?);
+        if place(&self.stage, name, &parent, new_name, keeps_owners)? {
+            let into = below(&parent, new_name)?;
+            let mut walk = Walk::new(&top)?;
             check_kinds(&top, &into)?;
             while let Some(node) = walk.next_node()? {
                 let (folder, name) = split(walk.path());
-                if name != STAGE && place((&below(&top, folder)?, name), (&below(&into, folder)?, name), keeps_owners)?
-                {
+                if name != STAGE && place(&below(&top, folder)?, name, &below(&into, folder)?, name, keeps_owners)? {
                     walk.enter(node)?;
                 }
             }
@@ -123,12 +123,11 @@ fn other_kind(path: &[u8]) -> ArchiveError {
 }
 
 /// Takes two folders, each with a name in it. Returns whether both are folders, whose content is still to be merged.
-fn place(
-    (stage, staged): (&Node, &[u8]),
-    (folder, name): (&Node, &[u8]),
-    keeps_owners: bool,
-) -> Result<bool, ArchiveError> {
-    let (new, owner) = (below(stage, staged)?, |node: &Node| (Some(node.stat().st_uid), Some(node.stat().st_gid)));
+fn place(stage: &Node, staged: &[u8], folder: &Node, name: &[u8], keeps_owners: bool) -> Result<bool, ArchiveError> {
+    let new = below(stage, staged)?;
+    let copy_owner = |from: &Node, to: &Node, is_recursive: bool| {
+        set_owner(to, Some(from.stat().st_uid), Some(from.stat().st_gid), is_recursive)
+    };
     match find(folder, name)? {
         Some(old) if old.is_dir() != new.is_dir() => Err(other_kind(name)),
         Some(old) if old.is_dir() || [old.kind(), new.kind()] == [FileType::RegularFile; 2] => {
@@ -136,13 +135,13 @@ fn place(
                 overwrite(&old, &new)?;
             }
             if keeps_owners {
-                set_owner(&old, owner(&new), false)?;
+                copy_owner(&new, &old, false)?;
             }
             Ok(old.is_dir())
         }
         Some(_) | None => {
             if !keeps_owners {
-                set_owner(&new, owner(folder), true)?;
+                copy_owner(folder, &new, true)?;
             }
             fs::renameat(stage, staged, folder, name).map_err(io::Error::from)?;
             Ok(false)
@@ -152,7 +151,8 @@ fn place(
 
 /// Keeps owner, mode and inode, which a container may have mounted. The space is reserved before the first write.
 fn overwrite(old: &Node, new: &Node) -> io::Result<()> {
-    let (mut file, size) = (File::options().write(true).open(old.path())?, new.stat().st_size.unsigned_abs());
+    let mut file = File::options().write(true).open(old.path())?;
+    let size = new.stat().st_size.unsigned_abs();
     if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) = fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, size) {
         return Err(error.into());
     }

@@ -190,22 +190,22 @@ impl Volumes {
             let volumes = read_all(&root)?;
             let plugins = plugin::Places::default();
             let leases = Leases::read(&root, volumes.keys());
-            let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
-            let (mounting, changed, progress, standbys, pauses, failed) = Default::default();
+            let seals = Mutex::new(moves::read_seals(&root, volumes.keys()));
+            let volumes = Mutex::new(volumes);
             Ok(Self(Arc::new(Inner {
                 root,
                 clock,
                 volumes,
-                mounting,
+                mounting: Default::default(),
                 plugins,
                 seals,
                 leases,
-                changed,
-                progress,
-                standbys,
-                failed,
+                changed: Default::default(),
+                progress: Default::default(),
+                standbys: Default::default(),
+                failed: Default::default(),
                 disk_errors: Mutex::default(),
-                pauses,
+                pauses: Default::default(),
             })))
         })
         .await
@@ -304,7 +304,8 @@ impl Volumes {
         if !force && self.sealed_at(name).is_some() {
             return Err(VolumeError::Sealed(name.to_owned()));
         }
-        let (inner, name) = (self.0.clone(), name.to_owned());
+        let inner = self.0.clone();
+        let name = name.to_owned();
         blocking(move || match inner.remove(&name, force) {
             Err(VolumeError::NotFound(_)) if force => Ok(()),
             result => result,

@@ -45,7 +45,8 @@ impl Volumes {
             for volume in offered.into_iter().flatten() {
                 let known = all.entry(volume.name.clone()).or_insert_with(|| volume.clone());
                 if known.driver == volume.driver {
-                    (known.is_global, known.mountpoint) = (volume.is_global, volume.mountpoint);
+                    known.is_global = volume.is_global;
+                    known.mountpoint = volume.mountpoint;
                 }
             }
             Ok(all.into_values().collect())
@@ -62,7 +63,8 @@ impl Volumes {
             Ok(volume) if volume.driver == super::DRIVER => return Ok(volume),
             known => known,
         };
-        let (inner, name) = (self.0.clone(), name.to_owned());
+        let inner = self.0.clone();
+        let name = name.to_owned();
         blocking(move || match (known, inner.offered(&name)) {
             (Ok(known), Some(told)) if told.driver == known.driver => {
                 Ok(Volume { is_global: told.is_global, mountpoint: told.mountpoint, ..known })
@@ -95,7 +97,8 @@ impl Inner {
     /// Without a driver and options, a name stands for the volume that a plugin has under it, as with Docker.
     pub(super) fn create_named(&self, new: NewVolume) -> Result<Volume, VolumeError> {
         let is_open = new.options.is_empty() && !self.volumes().contains_key(&new.name);
-        match is_open.then(|| self.offered(&new.name)).flatten() {
+        let offered = if is_open { self.offered(&new.name) } else { None };
+        match offered {
             Some(offered) => self.remember(NewVolume { driver: offered.driver, ..new }),
             None => self.create(new),
         }

@@ -156,9 +156,10 @@ impl Client {
 
     /// Connects to the processes that an earlier daemon has left, and takes their listeners.
     async fn adopt(&mut self) -> io::Result<Vec<Process>> {
-        let (Ok(dir), mut processes) = (File::open(&self.dir), Vec::new()) else { return Ok(Vec::new()) };
+        let Ok(dir) = File::open(&self.dir) else { return Ok(Vec::new()) };
+        let mut processes = Vec::new();
         let names = fs::read_dir(&self.dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        for name in Vec::from_iter(names.filter(|name| name.ends_with(SUFFIX))) {
+        for name in names.filter(|name| name.ends_with(SUFFIX)).collect::<Vec<_>>() {
             let connected = async {
                 Process::connect(name.clone(), UnixStream::connect(short_path(&dir, &name)).await?, &[]).await
             };

@@ -32,7 +32,7 @@ pub struct Passwords {
 
 impl Passwords {
     pub fn new(htpasswd: &str) -> Self {
-        let users = Users::read(htpasswd).ok().filter(|_| !htpasswd.is_empty());
+        let users = if htpasswd.is_empty() { None } else { Users::read(htpasswd).ok() };
         Self { users, accepted: Mutex::default(), pending: Mutex::default() }
     }
 
@@ -70,15 +70,19 @@ async fn verify(users: &Users, credentials: &str) -> Result<bool, LocalResponse>
     // An unknown name takes as long as a known one.
     let hash = own.or_else(|| users.0.values().next()).ok_or(LocalResponse::Unauthorized)?.clone();
     let _place = WAITING.try_acquire().map_err(|_| LocalResponse::TooMany)?;
-    let (turn, password) = (HASHING.acquire().await, password.to_owned());
+    let turn = HASHING.acquire().await;
+    let password = password.to_owned();
     let is_right = skep_io::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
     Ok(is_right.unwrap_or(false) && own.is_some())
 }
 
 fn decode(header: &HeaderValue) -> Option<String> {
     let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
     let bytes = STANDARD.decode(encoded.trim()).ok().filter(|bytes| bytes.len() <= MAX_CREDENTIALS)?;
-    String::from_utf8(bytes).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
+    String::from_utf8(bytes).ok()
 }
 
 fn matches(hash: &PasswordHash, password: &[u8]) -> bool {
@@ -94,9 +98,9 @@ fn matches(hash: &PasswordHash, password: &[u8]) -> bool {
 /// Apache's variant of md5crypt, which `htpasswd` writes by default.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
     let md5 = |parts: &[&[u8]]| -> [u8; 16] { parts.iter().fold(Md5::new(), Md5::chain_update).finalize().into() };
-    let filler = Vec::from_iter(md5(&[password, salt, password]).into_iter().cycle().take(password.len()));
+    let filler: Vec<_> = md5(&[password, salt, password]).into_iter().cycle().take(password.len()).collect();
     let lengths = std::iter::successors(Some(password.len()), |n| Some(n >> 1)).take_while(|n| *n > 0);
-    let bits = Vec::from_iter(lengths.map(|n| if n & 1 == 1 { 0 } else { password[0] }));
+    let bits: Vec<_> = lengths.map(|n| if n & 1 == 1 { 0 } else { password[0] }).collect();
     let mut state = md5(&[password, b"$apr1$", salt, &filler, &bits]);
     for round in 0..1000 {
         let (first, last) = if round % 2 == 1 { (password, &state[..]) } else { (&state[..], password) };

@@ -55,7 +55,8 @@ enum Content {
 
 impl Upload {
     pub fn new(body: Incoming, client: &Arc<Client>, route: &Route, limit: Option<u64>) -> Self {
-        let (left, may_pause) = (limit.unwrap_or(u64::MAX), route.protocol == TaskProtocol::H2c);
+        let left = limit.unwrap_or(u64::MAX);
+        let may_pause = route.protocol == TaskProtocol::H2c;
         Self(
             (!body.is_end_stream())
                 .then(|| Box::new(Uploading { body, client: Arc::clone(client), left, may_pause, is_stalled: false })),
@@ -165,7 +166,9 @@ impl Body for Answer {
             match &polled {
                 Poll::Ready(Some(Ok(frame))) => {
                     exchange.client.activity.progress.fetch_add(1, Relaxed);
-                    frame.trailers_ref().into_iter().for_each(|trailers| exchange.read_grpc_status(trailers));
+                    if let Some(trailers) = frame.trailers_ref() {
+                        exchange.read_grpc_status(trailers);
+                    }
                     exchange.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
                 }
                 Poll::Ready(Some(Err(_))) => exchange.has_failed = true,

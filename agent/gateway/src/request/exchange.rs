@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use skep_proto::model::traffic::{SLOW, Tally};
 
 use crate::connection::Client;
-use crate::table::Target;
+use crate::table::RouteTarget;
 
 /// The codes of gRPC that OpenTelemetry's conventions count as errors of the server: UNKNOWN, DEADLINE_EXCEEDED,
 /// UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
@@ -21,7 +21,7 @@ const GRPC_FAILURES: [&str; 6] = ["2", "4", "12", "13", "14", "15"];
 pub struct Exchange {
     pub client: Arc<Client>,
     pub began: Instant,
-    target: Option<Arc<Target>>,
+    target: Option<Arc<RouteTarget>>,
     stage: Stage,
     /// The version that was drawn first.
     pub is_canary: bool,
@@ -52,37 +52,41 @@ impl Exchange {
     pub fn begin(client: &Arc<Client>) -> Self {
         client.activity.open.fetch_add(1, Relaxed);
         client.activity.progress.fetch_add(1, Relaxed);
-        let (target, is_canary, has_failed, retries, bytes, status, line) = Default::default();
-        let (client, began, stage) = (Arc::clone(client), Instant::now(), Stage::Local);
-        let (has_grpc_error, is_tallied) = (false, false);
+        let client = Arc::clone(client);
+        let began = Instant::now();
+        let stage = Stage::Local;
+        let has_grpc_error = false;
+        let is_tallied = false;
         Self {
             client,
             began,
-            target,
+            target: Default::default(),
             stage,
-            is_canary,
-            has_failed,
+            is_canary: Default::default(),
+            has_failed: Default::default(),
             has_grpc_error,
             is_tallied,
-            retries,
-            bytes,
-            status,
-            line,
+            retries: Default::default(),
+            bytes: Default::default(),
+            status: Default::default(),
+            line: Default::default(),
             path: None,
         }
     }
 
     /// Without the query, which may have tokens.
     pub fn log(&mut self, head: &Parts, client: IpAddr, host: &str) {
-        let (time, method, path) = (jiff::Timestamp::now().to_string(), head.method.as_str(), head.uri.path());
+        let time = jiff::Timestamp::now().to_string();
+        let method = head.method.as_str();
+        let path = head.uri.path();
         self.line = Some(json!({"time": time, "client": client, "method": method, "host": host, "path": path}));
     }
 
-    pub fn count_for(&mut self, target: &Arc<Target>) {
+    pub fn count_for(&mut self, target: &Arc<RouteTarget>) {
         self.target = Some(Arc::clone(target));
     }
 
-    pub fn forward_to(&mut self, target: &Arc<Target>) {
+    pub fn forward_to(&mut self, target: &Arc<RouteTarget>) {
         if self.target.as_ref().is_none_or(|known| !Arc::ptr_eq(known, target)) {
             self.count_for(target);
         }
@@ -111,7 +115,10 @@ impl Exchange {
     }
 
     fn tally(&mut self, has_failed: bool) {
-        let Some(target) = self.target.as_ref().filter(|_| !self.is_tallied) else { return };
+        if self.is_tallied {
+            return;
+        }
+        let Some(target) = &self.target else { return };
         self.is_tallied = true;
         let mut values = target.counters.values();
         let tally = Tally { requests: 1, failures: has_failed.into() };
@@ -130,7 +137,9 @@ impl Exchange {
         let mut values = target.counters.values();
         values.streams = values.streams.saturating_add_signed(streams);
         values.counts.bytes += self.bytes;
-        if let Some((status, latency)) = self.status.filter(|_| self.stage != Stage::Stream) {
+        if let Some((status, latency)) = self.status
+            && self.stage != Stage::Stream
+        {
             values.counts.count(if self.has_grpc_error { 500 } else { status.as_u16() }, latency);
             values.counts.retries += self.retries;
             if let (Some(path), true) = (&self.path, latency >= SLOW) {

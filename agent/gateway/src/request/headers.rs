@@ -17,7 +17,7 @@ use skep_proto::model::route::{Route, TaskProtocol};
 use super::{Origin, with_path};
 use crate::connection::Client;
 use crate::table::task::Task;
-use crate::table::{Rule, Target};
+use crate::table::{RouteTarget, Rule};
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -36,7 +36,8 @@ pub fn origin(client: &Client, settings: &NodeGateway, headers: &HeaderMap) -> O
             headers.get_all(&FORWARDED_FOR).iter().rev().flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
         for hop in hops.map(str::trim).filter(|hop| !hop.is_empty()) {
             let address = parse_hop(hop);
-            (origin.address, origin.is_unknown) = (address.unwrap_or(origin.address), address.is_none());
+            origin.address = address.unwrap_or(origin.address);
+            origin.is_unknown = address.is_none();
             if origin.is_unknown || !settings.trusted_proxies.iter().any(|proxies| proxies.contains(&origin.address)) {
                 break;
             }
@@ -119,22 +120,22 @@ pub fn to_task(
 ) {
     let headers = &mut head.headers;
     let host = headers.get(HOST).cloned().expect("the rule was found by it");
-    let forwarded_host = client.is_trusted.then(|| headers.get(&FORWARDED_HOST).cloned()).flatten();
+    let forwarded_host = if client.is_trusted { headers.get(&FORWARDED_HOST).cloned() } else { None };
     // CGI and its descendants read `_` in a name as `-`, and `Proxy` as HTTP_PROXY.
     let is_ours = |name: &str| matches!(name, "forwarded" | "x-real-ip" | "proxy") || name.starts_with("x-forwarded-");
-    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-").filter(|_| client.is_trusted) {
+    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-") {
         None | Some("for" | "proto" | "host") => false,
-        Some("prefix") => !route.strips_path,
-        Some(_) => true,
+        Some("prefix") => client.is_trusted && !route.strips_path,
+        Some(_) => client.is_trusted,
     };
-    let upgrade = headers.get(UPGRADE).filter(|_| upgrades).cloned();
+    let upgrade = if upgrades { headers.get(UPGRADE).cloned() } else { None };
     remove_hop_by_hop(headers, |name| {
         (is_ours(name) && !is_of_proxy(name)) || (name.contains('_') && is_ours(&name.replace('_', "-")))
     });
     allow_upgrade(headers, upgrade);
     // RFC 9113 section 8.2.3.
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
-        let crumbs = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
+        let crumbs: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         headers.insert(COOKIE, HeaderValue::from_bytes(&crumbs.join(&b"; "[..])).expect("it is made of valid values"));
     }
     // After the removals, because `Connection` may name any of these.
@@ -151,8 +152,10 @@ pub fn to_task(
     }
     if protocol == TaskProtocol::H2c {
         let mut parts = std::mem::take(&mut head.uri).into_parts();
-        (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Authority::try_from(host.as_bytes()).ok());
-        (head.uri, head.version) = (Uri::from_parts(parts).unwrap_or_default(), Version::HTTP_2);
+        parts.scheme = Some(Scheme::HTTP);
+        parts.authority = Authority::try_from(host.as_bytes()).ok();
+        head.uri = Uri::from_parts(parts).unwrap_or_default();
+        head.version = Version::HTTP_2;
         headers.remove(HOST);
         headers.insert(TE, HeaderValue::from_static("trailers"));
     } else {
@@ -165,7 +168,8 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
     // A task's HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
     let upgrades = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     // They describe no content (RFC 9110 sections 8.6 and 15.4.5).
     if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status) {
         headers.remove(CONTENT_LENGTH);
@@ -187,7 +191,7 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
 }
 
 /// The service and the task that a session's cookie names, if they still serve.
-pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target>, Option<u64>)> {
+pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<RouteTarget>, Option<u64>)> {
     if !rule.first().route.is_sticky {
         return None;
     }
@@ -201,7 +205,7 @@ pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target
     })
 }
 
-pub fn cookie(target: &Target, task: &Task, origin: &Origin) -> HeaderValue {
+pub fn cookie(target: &RouteTarget, task: &Task, origin: &Origin) -> HeaderValue {
     let path = if target.route.path.is_empty() { "/" } else { &target.route.path };
     let secure = if origin.is_https { "; Secure" } else { "" };
     value(format!("{COOKIE_NAME}={:x}; Path={path}; HttpOnly; SameSite=Lax{secure}", task.mark()))

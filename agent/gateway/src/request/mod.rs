@@ -103,14 +103,17 @@ async fn pass_on(
             }
         };
     }
-    let (first, max_body) = (rule.first(), rule.routes().filter_map(|route| route.max_body).min());
+    let first = rule.first();
+    let max_body = rule.routes().filter_map(|route| route.max_body).min();
     if max_body.is_some_and(|most| body.size_hint().lower() > most) {
         return LocalResponse::TooLarge.into_response(exchange);
     }
 
     let (target, mark) = headers::sticky(rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
-    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| target.route.protocol != TaskProtocol::H2c);
-    let upgrade = upgrade.filter(|_| headers::may_upgrade(&head.headers));
+    let mut upgrade = head.extensions.remove::<OnUpgrade>();
+    if upgrade.is_some() && (target.route.protocol == TaskProtocol::H2c || !headers::may_upgrade(&head.headers)) {
+        upgrade = None;
+    }
     let own = first.route.filters.as_ref().map_or(&[][..], |own| &own.request_headers);
     let expanded = filters::expand(own, selection, &head);
     headers::to_task(&mut head, client, origin, &first.route, target.route.protocol, upgrade.is_some());
@@ -144,13 +147,13 @@ async fn pass_on(
     if is_stream {
         lease.release_task();
     }
-    match upgrade.filter(|_| is_upgrade) {
-        Some(outer) => {
+    match upgrade {
+        Some(outer) if is_upgrade => {
             client.activity.has_uploaded.store(false, Relaxed);
             client.gateway.open.spawn(tunnel(outer, hyper::upgrade::on(&mut response), exchange));
             response.map(|_| Answer::empty())
         }
-        None => response.map(|body| Answer::relayed(body, lease, exchange)),
+        _ => response.map(|body| Answer::relayed(body, lease, exchange)),
     }
 }
 
@@ -208,7 +211,8 @@ fn select(
     }
     if let Cow::Owned(path) = path {
         // Escapes stay as they were written where that changes nothing (RFC 9110 section 7.7): a signature may cover them.
-        let (written, route) = (head.uri.path(), &rule.first().route);
+        let written = head.uri.path();
+        let route = &rule.first().route;
         let is_kept = !path::has_dot_segment(written) && is_same(written) && written.starts_with(&route.path);
         if !is_kept {
             head.uri = with_path(&head.uri, &path).ok_or(LocalResponse::Invalid)?;

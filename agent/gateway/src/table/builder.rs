@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::backend::{Backend, Members};
 use super::task::Task;
-use super::{Host, Rule, Table, Target};
+use super::{Host, RouteTarget, Rule, Table};
 use crate::connection::tls;
 use crate::request::auth::Passwords;
 use crate::request::filters::forward_auth;
@@ -27,7 +27,7 @@ pub struct Builder {
     urgent: Arc<Notify>,
     services: BTreeMap<ServiceId, Service>,
     /// The routes of each host, by address and service.
-    targets: BTreeMap<String, BTreeMap<(String, ServiceId), Arc<Target>>>,
+    targets: BTreeMap<String, BTreeMap<(String, ServiceId), Arc<RouteTarget>>>,
     certificates: BTreeMap<String, Managed>,
     owners: BTreeMap<TaskId, ServiceId>,
     /// Tasks that have left the table with requests in flight.
@@ -41,7 +41,7 @@ struct Service {
     backend: Arc<Backend>,
     orders: Option<Arc<RoutedService>>,
     /// By address.
-    targets: BTreeMap<String, Arc<Target>>,
+    targets: BTreeMap<String, Arc<RouteTarget>>,
     /// Those of the routes that do not lead to its own tasks, by address.
     listed: BTreeMap<String, Arc<Backend>>,
     /// With whether each is a canary.
@@ -56,8 +56,15 @@ struct Managed {
 
 impl Builder {
     pub fn new(urgent: Arc<Notify>) -> Self {
-        let (services, targets, certificates, owners, withdrawn, touched) = Default::default();
-        Self { urgent, services, targets, certificates, owners, withdrawn, touched }
+        Self {
+            urgent,
+            services: Default::default(),
+            targets: Default::default(),
+            certificates: Default::default(),
+            owners: Default::default(),
+            withdrawn: Default::default(),
+            touched: Default::default(),
+        }
     }
 
     /// On return no request begins on a task that the request has removed.
@@ -83,7 +90,7 @@ impl Builder {
             }
         }
         request.endpoints.iter().for_each(|endpoint| _ = self.put_task(endpoint));
-        let removed = Vec::from_iter(request.removed_endpoints.iter().filter_map(|task| self.remove_task(*task)));
+        let removed: Vec<_> = request.removed_endpoints.iter().filter_map(|task| self.remove_task(*task)).collect();
 
         let (hosts, services) = std::mem::take(&mut self.touched);
         services.into_iter().for_each(|id| self.publish(id));
@@ -135,8 +142,8 @@ impl Builder {
 
     /// Makes a complete request remove what it does not name.
     fn add_removals(&self, request: &mut GatewayRequest) {
-        let (mut services, mut hosts) =
-            (BTreeSet::from_iter(self.services.keys()), BTreeSet::from_iter(self.certificates.keys()));
+        let mut services: BTreeSet<_> = self.services.keys().collect();
+        let mut hosts: BTreeSet<_> = self.certificates.keys().collect();
         for change in &request.changes {
             if let GatewayChange::PutService(service) = change {
                 services.remove(&service.id);
@@ -146,7 +153,7 @@ impl Builder {
         }
         request.changes.extend(services.into_iter().map(|id| GatewayChange::RemoveService(*id)));
         request.changes.extend(hosts.into_iter().map(|host| GatewayChange::RemoveCertificate(host.clone())));
-        let named = BTreeSet::from_iter(request.endpoints.iter().map(|endpoint| endpoint.task));
+        let named: BTreeSet<_> = request.endpoints.iter().map(|endpoint| endpoint.task).collect();
         request.removed_endpoints.extend(self.owners.keys().filter(|task| !named.contains(task)));
     }
 
@@ -172,16 +179,20 @@ impl Builder {
             .chain(&closed)
             .map(|address| (Route::new(address.clone()), true));
         // A thousand routes may use one secret.
-        let (mut passwords, mut certificates) = (BTreeMap::new(), BTreeMap::new());
-        let ports =
-            BTreeMap::from_iter(orders.iter().flat_map(|orders| &orders.backends).map(|list| (&list.route, list.port)));
+        let mut passwords = BTreeMap::new();
+        let mut certificates = BTreeMap::new();
+        let ports: BTreeMap<_, _> =
+            orders.iter().flat_map(|orders| &orders.backends).map(|list| (&list.route, list.port)).collect();
         service.listed.retain(|address, _| ports.contains_key(address));
         for (mut route, is_reserved) in routes.chain(reserved) {
             let mut backend = &service.backend;
             if let Some(port) = ports.get(&route.address()) {
-                (route.port, backend) = (*port, &*service.listed.entry(route.address()).or_default());
+                backend = &*service.listed.entry(route.address()).or_default();
+                route.port = *port;
             }
-            let (address, host, users) = (route.address(), route.host.clone(), &route.basic_auth);
+            let address = route.address();
+            let host = route.host.clone();
+            let users = &route.basic_auth;
             let read_users = || (!users.is_empty()).then(|| Arc::new(Passwords::new(secret(users))));
             let load = || match &route.tls {
                 Tls::Secret { chain, key } => {
@@ -189,7 +200,7 @@ impl Builder {
                 }
                 Tls::None | Tls::Internal | Tls::Acme => None,
             };
-            let target = Arc::new(Target {
+            let target = Arc::new(RouteTarget {
                 earlier_port: orders.as_ref().and_then(|orders| orders.earlier_ports.get(&address).copied()),
                 backend: Arc::clone(backend),
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
@@ -216,7 +227,9 @@ impl Builder {
     }
 
     fn put_task(&mut self, endpoint: &EndpointView) -> Option<()> {
-        let (id, owner, address) = (endpoint.task, endpoint.service?, endpoint.mesh?);
+        let id = endpoint.task;
+        let owner = endpoint.service?;
+        let address = endpoint.mesh?;
         let tasks = &mut self.services.entry(owner).or_default().tasks;
         // One that returns has its requests in flight still.
         let known = tasks.remove(&id).map(|(task, _)| task).or_else(|| self.withdrawn.remove(&id));
@@ -255,8 +268,8 @@ impl Builder {
     /// A pod is the same task as for its own service, so that its stop waits for these requests too.
     fn publish_list(&self, backend: &Backend, name: &str, list: &RouteBackends) {
         let before = backend.members.load_full();
-        let before =
-            BTreeMap::from_iter(before.stable.iter().filter(|task| !task.is_withdrawn()).map(|task| (task.id, task)));
+        let before: BTreeMap<_, _> =
+            before.stable.iter().filter(|task| !task.is_withdrawn()).map(|task| (task.id, task)).collect();
         let task = |&RouteBackend { task: id, address }: &RouteBackend| {
             let offered = self.owners.get(&id).and_then(|owner| Some(&self.services.get(owner)?.tasks.get(&id)?.0));
             let known = offered.or(before.get(&id).copied()).filter(|task| task.address == address);
@@ -273,8 +286,8 @@ impl Builder {
             self.targets.remove(name);
             return None;
         };
-        let managed =
-            self.certificates.get(name).filter(|_| targets.values().any(|target| target.route.tls != Tls::None));
+        let has_tls = targets.values().any(|target| target.route.tls != Tls::None);
+        let managed = if has_tls { self.certificates.get(name) } else { None };
         let is_ordered = targets.values().any(|target| target.route.tls == Tls::Acme);
         let own = targets.values().filter_map(|target| Some((&target.route.tls, target.certificate.as_ref()?)));
         let mut host = Host {
@@ -283,13 +296,13 @@ impl Builder {
                 .map(|(_, own)| Arc::clone(own))
                 .or_else(|| managed?.certificate.clone())
                 // That of a secret serves until the first one has been ordered.
-                .or_else(|| before.filter(|_| is_ordered)?.certificate.clone()),
+                .or_else(|| if is_ordered { before?.certificate.clone() } else { None }),
             challenge: managed.and_then(|managed| managed.challenge.clone()),
             thumbprint: managed.map(|managed| managed.thumbprint.clone()).unwrap_or_default(),
             ..Host::default()
         };
-        for same in Vec::from_iter(targets).chunk_by(|((a, _), _), ((b, _), _)| a == b) {
-            let mut targets = Vec::from_iter(same.iter().map(|(_, target)| Arc::clone(target)));
+        for same in targets.iter().collect::<Vec<_>>().chunk_by(|((a, _), _), ((b, _), _)| a == b) {
+            let mut targets: Vec<_> = same.iter().map(|(_, target)| Arc::clone(target)).collect();
             targets.sort_by_key(|target| (target.is_reserved, target.route.weight.is_some()));
             targets.truncate(targets.iter().filter(|target| !target.is_reserved).count().max(1));
             host.add(Rule { targets });

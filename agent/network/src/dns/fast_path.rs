@@ -47,7 +47,9 @@ impl<'a> Question<'a> {
         if first & !0x01 != 0 || second & !0x30 != 0 || additional > 1 {
             return None;
         }
-        let (mut name, mut length, mut at) = ([0; MAX_NAME], 0, HEADER);
+        let mut name = [0; MAX_NAME];
+        let mut length = 0;
+        let mut at = HEADER;
         loop {
             let label = match usize::from(*packet.get(at)?) {
                 0 => break,
@@ -92,7 +94,8 @@ impl<'a> Question<'a> {
     /// too many addresses. `buffer` is a buffer for addresses.
     pub fn answer(
         &self,
-        (order, zones): (&[ZoneKey], &Zones),
+        order: &[ZoneKey],
+        zones: &Zones,
         transport: Transport,
         rng: &mut impl Rng,
         buffer: &mut Vec<IpAddr>,

@@ -70,7 +70,8 @@ pub fn open(ports: Option<DnsPorts>) -> io::Result<(OwnedFd, OwnedFd)> {
 impl Sockets {
     /// Registers open sockets with the current runtime.
     pub fn new(udp: OwnedFd, tcp: OwnedFd) -> io::Result<Self> {
-        let (udp, tcp) = (UdpSocket::from(udp), std::net::TcpListener::from(tcp));
+        let udp = UdpSocket::from(udp);
+        let tcp = std::net::TcpListener::from(tcp);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let udp = datagrams::watch(udp, Interest::READABLE)?;
@@ -211,10 +212,10 @@ struct Scratch<'a> {
 impl Shared {
     /// Answers a packet. Appends the reply to `reply`.
     fn next(&self, packet: &[u8], transport: Transport, scratch: &mut Scratch<'_>, reply: &mut Vec<u8>) -> Next {
-        let (settings, zones) = (self.settings.borrow(), self.zones.borrow());
-        let known = (&settings.zones[..], &**zones);
+        let settings = self.settings.borrow();
+        let zones = self.zones.borrow();
         if let Some(question) = Question::read(packet)
-            && question.answer(known, transport, scratch.rng, &mut scratch.addresses, reply)
+            && question.answer(&settings.zones, &zones, transport, scratch.rng, &mut scratch.addresses, reply)
         {
             return Next::Send;
         }
@@ -226,7 +227,7 @@ impl Shared {
             }
             Parsed::Request(request) => request,
         };
-        reply.extend(match decide(&request, known.0, known.1, scratch.rng) {
+        reply.extend(match decide(&request, &settings.zones, &zones, scratch.rng) {
             Decision::Addresses(addresses) => request.addresses(&addresses, transport),
             Decision::Pointer(name) => request.pointer(&name, transport),
             Decision::Nothing => request.status(ResponseCode::NoError),
@@ -244,10 +245,13 @@ impl Shared {
 
     async fn forward(&self, request: &Request, packet: &[u8], transport: Transport) -> Vec<u8> {
         let settings = self.settings.borrow().clone();
-        let own = (&settings.servers[..], settings.netns.as_deref());
-        let Some(target) = &request.alias_of else { return self.forwarder.ask(request, packet, own, transport).await };
+        let own = &settings.servers[..];
+        let netns = settings.netns.as_deref();
+        let Some(target) = &request.alias_of else {
+            return self.forwarder.ask(request, packet, own, netns, transport).await;
+        };
         let Some((other, packet)) = request.about(target) else { return request.status(ResponseCode::ServFail) };
-        request.follow(&other, &self.forwarder.ask(&other, &packet, own, transport).await, transport)
+        request.follow(&other, &self.forwarder.ask(&other, &packet, own, netns, transport).await, transport)
     }
 
     async fn send(&self, reply: &[u8], client: SocketAddrV4) {
@@ -286,7 +290,8 @@ async fn serve_udp(shared: Arc<Shared>) {
 /// so that thousands of idle sandboxes use no memory for them.
 fn answer_datagrams(shared: &Arc<Shared>, rng: &mut SmallRng) -> bool {
     let mut scratch = Scratch { rng, addresses: Vec::new() };
-    let (mut inbox, mut outbox) = (Inbox::new(MAX_QUESTION), Outbox::default());
+    let mut inbox = Inbox::new(MAX_QUESTION);
+    let mut outbox = Outbox::default();
     let udp = &shared.sockets.udp;
     for _ in 0..MAX_BATCHES {
         let received = udp.try_io(Interest::READABLE, |udp| match inbox.receive(udp.as_fd())? {
@@ -304,7 +309,8 @@ fn answer_datagrams(shared: &Arc<Shared>, rng: &mut SmallRng) -> bool {
                         outbox.push(client);
                     }
                     Ok(permit) => {
-                        let (task, packet) = (shared.clone(), packet.to_vec());
+                        let task = shared.clone();
+                        let packet = packet.to_vec();
                         let forward = async move {
                             let reply = task.forward(&request, &packet, Transport::Udp).await;
                             task.send(&reply, client).await;

@@ -80,7 +80,9 @@ impl ObservedLinks {
 
     /// Whether the node's end of a task link has its addresses and routes.
     fn is_set_up(&self, index: u32, record: &Record, link: &SandboxLink) -> bool {
-        let has_route = |address| self.routes.contains(&(IpNet::from(address), Via::Link(index), MAIN_TABLE));
+        let has_route = |address| {
+            self.routes.contains(&Route { to: IpNet::from(address), via: Via::Link(index), table: MAIN_TABLE })
+        };
         let has_address = |address| self.addresses.contains(&(index, IpNet::from(address)));
         link.addresses().all(has_route)
             && link.gateways().all(has_address)
@@ -128,7 +130,9 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
             last = Instant::now();
             due = None;
             // Before the check: later changes must notify again.
-            notifier.iter().for_each(ChangeNotifier::reset);
+            if let Some(notifier) = &notifier {
+                notifier.reset();
+            }
         }
         let subscription = Subscription { notifier: notifier.as_ref(), was_notified };
         let changes =
@@ -204,9 +208,12 @@ impl Inner {
         let are_rules_ours = |mut node: MutexGuard<'_, Node>| node.is_last_change_ours(&self.netns);
         // While another task changes the rules, that change may not be ours.
         let rules = changes.rules && !self.node.try_lock().is_some_and(are_rules_ours);
-        (changed.node, changed.is_partial) = (changes.links || rules || all, false);
+        changed.node = changes.links || rules || all;
+        changed.is_partial = false;
         for (id, cell) in self.switches.all() {
-            changed.switches.extend(all.then_some(id));
+            if all {
+                changed.switches.insert(id);
+            }
             let Some(mut switch) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
@@ -218,7 +225,9 @@ impl Inner {
             subscription.attach(&mut switch.listener);
         }
         for (id, cell) in self.live.all() {
-            changed.sandboxes.extend(all.then(|| id.clone()));
+            if all {
+                changed.sandboxes.insert(id.clone());
+            }
             let Ok(mut live) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
@@ -247,7 +256,8 @@ impl Inner {
             });
             result = result.and(synced.await);
         }
-        let (inner, switches) = (self.clone(), changed.switches.clone());
+        let inner = self.clone();
+        let switches = changed.switches.clone();
         result = result.and(blocking(move || inner.restore_switches(&switches)).await);
         if changed.node || changed.links || !changed.switches.is_empty() {
             result = result.and(self.restore_links(left).await);

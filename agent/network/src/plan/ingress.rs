@@ -11,7 +11,7 @@ use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::view::{EndpointView, NetworkView};
 
 use super::balance;
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::node::{in_ip, protocol_number};
 use super::pods::namespace_of;
 use crate::config::PUBLISHED_MARK;
@@ -77,7 +77,7 @@ fn published(
     let has_ipv6 = |task: &EndpointView| view.peers.get(&task.node).is_none_or(|peer| !peer.ipv4_only);
     let reachable = backends.reachable(view, service);
     let serving = || reachable.iter().copied();
-    let own = Vec::from_iter(serving().filter_map(|task| Some((address(task.mesh)?, has_ipv6(task)))));
+    let own: Vec<_> = serving().filter_map(|task| Some((address(task.mesh)?, has_ipv6(task)))).collect();
     let name = &view.services[&service].name;
     let namespace = view.namespaces.get(namespace_of(name));
     let of_frontend = |(protocol, number, _): Port| {
@@ -89,14 +89,17 @@ fn published(
         let servers = servers
             .into_iter()
             .map(|(task, address)| (address, task.and_then(|id| view.endpoints.get(&id)).is_some_and(has_ipv6)));
-        Some((target, Vec::from_iter(servers)))
+        Some((target, servers.into_iter().collect::<Vec<_>>()))
     };
     let rules = |(port, target)| {
         let (target, servers) = of_frontend(port).unwrap_or_else(|| (target, own.clone()));
         let known = before.get(&port);
         let arrange = |ip| {
             let wanted = servers.iter().filter(|(_, has_ipv6)| ip == Ip::V4 || *has_ipv6).map(|(address, _)| *address);
-            balance::arrange(known.map_or(&[], |known| known.tasks_of(ip)), &BTreeSet::from_iter(wanted))
+            balance::arrange(
+                known.map_or(&[], |known| known.tasks_of(ip)),
+                &wanted.into_iter().collect::<BTreeSet<_>>(),
+            )
         };
         let published = Published { target, tasks: arrange(Ip::V4), twins: arrange(Ip::V6) };
         (port, known.filter(|known| ***known == published).cloned().unwrap_or_else(|| Arc::new(published)))
@@ -113,7 +116,7 @@ pub fn update(
     ingress: &mut Ingress,
     (before, after): (&NetworkView, &NetworkView),
     backends: &Backends,
-    change: &Change<'_>,
+    change: &ViewChange<'_>,
 ) -> Changed {
     let known = ingress.clone();
     let mut all = Changed::new();
@@ -158,7 +161,7 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
             }
         }
         let names = maps(is_bound);
-        table.sets.extend([(names.0.to_owned(), ports), (names.1.to_owned(), tasks)]);
+        table.sets.extend([(names.ports.to_owned(), ports), (names.tasks.to_owned(), tasks)]);
     }
 }
 
@@ -166,7 +169,7 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
 pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
     let mut patch = TablePatch::new(ip.family(), name);
     for (port, (before, after)) in changed.iter().filter(|(port, _)| is_of(ip, **port)) {
-        let (ports, tasks) = maps(port.2.is_some());
+        let MapNames { ports, tasks } = maps(port.2.is_some());
         let chain = after.as_deref().and_then(|published| chain(ip, port.2.is_some(), published));
         let goto = chain.as_ref().map(|(name, _)| Value::Verdict(Verdict::Goto(name.clone())));
         patch.element(ports, key(*port), goto);
@@ -186,9 +189,13 @@ pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
     patch
 }
 
-/// The names of the maps of ports and of tasks.
-fn maps(is_bound: bool) -> (&'static str, &'static str) {
-    if is_bound { (BOUND_PORTS, BOUND_TASKS) } else { (PORTS, TASKS) }
+struct MapNames {
+    ports: &'static str,
+    tasks: &'static str,
+}
+
+fn maps(is_bound: bool) -> MapNames {
+    if is_bound { MapNames { ports: BOUND_PORTS, tasks: BOUND_TASKS } } else { MapNames { ports: PORTS, tasks: TASKS } }
 }
 
 fn is_of(ip: Ip, (_, _, address): Port) -> bool {

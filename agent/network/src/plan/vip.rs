@@ -14,7 +14,7 @@ use skep_proto::model::view::{NetworkView, ServiceView};
 use skep_proto::model::{NetworkId, ServiceId};
 
 use super::balance;
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::node::protocol_number;
 use super::overlay::TABLE;
 use super::pods::policy::Isolation;
@@ -78,7 +78,7 @@ pub fn update(
     vips: &mut Vips,
     (before, after): (&NetworkView, &NetworkView),
     backends: &Backends,
-    change: &Change<'_>,
+    change: &ViewChange<'_>,
 ) -> Changed {
     let of = |view: &NetworkView, id: &ServiceId| -> Vec<VirtualIp> {
         let service = view.services.get(id).filter(|s| s.mode == EndpointMode::Vip);
@@ -134,7 +134,8 @@ pub fn sandbox_tables(vips: &Vips, networks: &BTreeSet<NetworkId>, dns: DnsPorts
 pub fn add_for_pod(
     tables: &mut Vec<Table>,
     isolation: &Isolation,
-    (nodes, shared): (&[IpNet], Option<Ipv4Net>),
+    nodes: &[IpNet],
+    shared: Option<Ipv4Net>,
     dns: DnsPorts,
     ipv6: bool,
 ) {
@@ -172,7 +173,8 @@ pub fn sandbox_patches(changed: &Changed, networks: &BTreeSet<NetworkId>) -> Vec
     let mut patches = [TablePatch::new(Family::Ipv4, TABLE), TablePatch::new(Family::Ipv6, TABLE)];
     for ((_, vip), (before, after)) in changed.iter().filter(|((network, _), _)| networks.contains(network)) {
         let patch = &mut patches[usize::from(vip.is_ipv6())];
-        let (before, after) = (before.as_deref(), after.as_deref());
+        let before = before.as_deref();
+        let after = after.as_deref();
         patch.element(ALL, octets(*vip), after.map(|_| Value::None));
         let chain = after.and_then(|target| chain(Ip::of(*vip), target));
         let goto = chain.as_ref().map(|(name, _)| Value::Verdict(Verdict::Goto(name.clone())));
@@ -186,7 +188,8 @@ pub fn sandbox_patches(changed: &Changed, networks: &BTreeSet<NetworkId>) -> Vec
         for redirect in after.iter().flat_map(|target| &target.redirects) {
             patch.element(PORTS, port_key(*vip, redirect), Some(port(redirect)));
         }
-        let (old, new) = (before.map_or(&[][..], |b| &b.tasks), after.map_or(&[][..], |b| &b.tasks));
+        let old = before.map_or(&[][..], |b| &b.tasks);
+        let new = after.map_or(&[][..], |b| &b.tasks);
         for (index, task) in balance::changed_positions(old, new) {
             patch.element(TASKS, task_key(*vip, index), task.map(|task| Value::Bytes(octets(*task))));
         }

@@ -83,9 +83,15 @@ fn serve(options: Options) -> io::Result<u8> {
         return Ok(0);
     }
     let http = listen(options.port)?;
-    let (health_override, busy, requests) = Default::default();
-    let server = Arc::new(Server { options, started, health_override, busy, requests });
-    let (shared, options) = (server.clone(), &server.options);
+    let server = Arc::new(Server {
+        options,
+        started,
+        health_override: Default::default(),
+        busy: Default::default(),
+        requests: Default::default(),
+    });
+    let shared = server.clone();
+    let options = &server.options;
     spawn("http", move || accept(&http, &shared))?;
     for port in options.tcp_echo.iter().copied() {
         let listener = listen(port)?;
@@ -120,7 +126,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
 impl Server {
     /// Waits for requests in progress, and for those that arrived together with the signal.
     fn finish(&self) {
-        let (since, mut quiet) = (Instant::now(), 0);
+        let since = Instant::now();
+        let mut quiet = 0;
         while quiet < 2 && since.elapsed() < SHUTDOWN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
             quiet = if self.busy.load(Ordering::SeqCst) == 0 { quiet + 1 } else { 0 };
@@ -128,7 +135,8 @@ impl Server {
     }
 
     fn health(&self) -> u16 {
-        let (status, up) = (self.health_override.load(Ordering::Relaxed), self.started.elapsed());
+        let status = self.health_override.load(Ordering::Relaxed);
+        let up = self.started.elapsed();
         let is_healthy =
             up >= self.options.healthy_after && self.options.unhealthy_after.is_none_or(|after| up < after);
         match (status, is_healthy) {
@@ -179,8 +187,8 @@ fn serve_connection(stream: TcpStream, mut busy: BusyGuard) -> io::Result<()> {
     let mut connection = Connection::new(stream);
     while let Some(request) = connection.next()? {
         busy.set_busy(true);
-        let (status, kind, body) = answer(&request, peer, &busy.server);
-        connection.answer(&request, status, kind, &body)?;
+        let Reply { status, content_type, body } = answer(&request, peer, &busy.server);
+        connection.answer(&request, status, content_type, &body)?;
         if !request.keep_alive {
             break;
         }
@@ -189,9 +197,19 @@ fn serve_connection(stream: TcpStream, mut busy: BusyGuard) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns status, content type and body.
-fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str, &'static str, String) {
-    const TEXT: &str = "text/plain; charset=utf-8";
+struct Reply {
+    status: &'static str,
+    content_type: &'static str,
+    body: String,
+}
+
+impl Reply {
+    fn text(status: &'static str, body: String) -> Self {
+        Self { status, content_type: "text/plain; charset=utf-8", body }
+    }
+}
+
+fn answer(request: &Request, peer: SocketAddr, server: &Server) -> Reply {
     let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
     let number = |name: &str| query.split('&').find_map(|p| p.strip_prefix(name)).and_then(|n| n.parse().ok());
     match path {
@@ -200,30 +218,32 @@ fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str
                 server.health_override.store(u16::try_from(status).unwrap_or_default(), Ordering::Relaxed);
             }
             match server.health() {
-                200 => ("200 OK", TEXT, "ok\n".to_owned()),
-                _ => ("503 Service Unavailable", TEXT, "unhealthy\n".to_owned()),
+                200 => Reply::text("200 OK", "ok\n".to_owned()),
+                _ => Reply::text("503 Service Unavailable", "unhealthy\n".to_owned()),
             }
         }
-        "/json" => ("200 OK", "application/json", json(request, peer, &server.options)),
+        "/json" => {
+            Reply { status: "200 OK", content_type: "application/json", body: json(request, peer, &server.options) }
+        }
         "/visits" => match server.options.visits.as_deref().map(count_visit) {
-            Some(Ok(number)) => ("200 OK", TEXT, format!("visit {number}\n")),
-            Some(Err(error)) => ("500 Internal Server Error", TEXT, format!("{error}\n")),
-            None => ("404 Not Found", TEXT, "it needs --visits\n".to_owned()),
+            Some(Ok(number)) => Reply::text("200 OK", format!("visit {number}\n")),
+            Some(Err(error)) => Reply::text("500 Internal Server Error", format!("{error}\n")),
+            None => Reply::text("404 Not Found", "it needs --visits\n".to_owned()),
         },
         "/sleep" => {
             std::thread::sleep(Duration::from_millis(number("ms=").unwrap_or(0).min(60_000)));
-            ("200 OK", TEXT, "awake\n".to_owned())
+            Reply::text("200 OK", "awake\n".to_owned())
         }
         "/load" => {
             let wanted = number("ms=").unwrap_or(0);
             let rounds = load(Duration::from_millis(wanted).min(Duration::from_secs(60)));
-            ("200 OK", TEXT, format!("{rounds} rounds in {wanted} ms\n"))
+            Reply::text("200 OK", format!("{rounds} rounds in {wanted} ms\n"))
         }
         "/" if (server.requests.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(server.options.fail_every) => {
-            ("500 Internal Server Error", TEXT, "failed on purpose\n".to_owned())
+            Reply::text("500 Internal Server Error", "failed on purpose\n".to_owned())
         }
-        "/" => ("200 OK", TEXT, text(request, peer, &server.options)),
-        _ => ("404 Not Found", TEXT, "not found\n".to_owned()),
+        "/" => Reply::text("200 OK", text(request, peer, &server.options)),
+        _ => Reply::text("404 Not Found", "not found\n".to_owned()),
     }
 }
 
@@ -295,7 +315,8 @@ fn addresses() -> Vec<String> {
 
 /// A leaf of the trie is a line with an address, followed by lines with its type.
 fn local_ipv4(trie: &str) -> Vec<String> {
-    let (mut found, mut leaf) = (Vec::new(), "");
+    let mut found = Vec::new();
+    let mut leaf = "";
     for line in trie.lines().map(str::trim) {
         if let Some(address) = line.strip_prefix("|-- ") {
             leaf = address;
@@ -372,7 +393,7 @@ mod tests {
                 keep_alive: false,
                 head: false,
             };
-            answer(&request, "10.1.2.3:40".parse().unwrap(), &server).0
+            answer(&request, "10.1.2.3:40".parse().unwrap(), &server).status
         };
         assert_eq!(ask("/health?status=503"), "503 Service Unavailable");
         assert_eq!(ask("/health"), "503 Service Unavailable");

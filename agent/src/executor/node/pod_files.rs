@@ -43,7 +43,7 @@ impl NodeExecutor {
         let sent = self.files.subscribe().borrow().clone();
         let Some(pod) = PodDetails::of(spec) else { return Ok(()) };
         for (number, folder) in pod.folders.iter().enumerate() {
-            let written = self.write_folder(unit, &sent, (index, spec), (number, folder)).await;
+            let written = self.write_folder(unit, &sent, index, spec, number, folder).await;
             // After a restart of the daemon, or the deletion of a ConfigMap, the files stay as they are.
             let has_run =
                 self.runner.containers.inspect(unit.container_id(index)).is_ok_and(|c| c.state.started_at.is_some());
@@ -56,16 +56,17 @@ impl NodeExecutor {
     pub(super) async fn refresh_folders(&self, unit: &TaskUnit) -> Option<BoxFuture<'static, ()>> {
         let has_folders = |spec| PodDetails::of(spec).is_some_and(|pod| !pod.folders.is_empty());
         unit.spec.task.containers.iter().any(has_folders).then_some(())?;
-        let (mut changes, ids) = (self.files.subscribe(), contents::ids(unit.task.id, &unit.spec.task));
+        let mut changes = self.files.subscribe();
+        let ids = contents::ids(unit.task.id, &unit.spec.task);
         let sent = changes.borrow_and_update().clone();
         let context = plan::context(unit, self.node, &self.description);
         let has_arrived = ids.iter().all(|id| sent.contains_key(id));
-        let specs = has_arrived.then(|| files::containers(unit, &context).ok()).flatten().unwrap_or_default();
+        let specs = if has_arrived { files::containers(unit, &context).unwrap_or_default() } else { Vec::new() };
         for (index, spec) in specs.iter().enumerate() {
             let all = PodDetails::of(spec).into_iter().flat_map(|pod| pod.folders.iter().enumerate());
-            for folder in all.filter(|(_, folder)| folder.sub_path.is_empty()) {
-                if let Err(error) = self.write_folder(unit, &sent, (index, spec), folder).await {
-                    tracing::debug!(task.id = %unit.task.id, path = folder.1.target, %error, "a folder keeps its files");
+            for (number, folder) in all.filter(|(_, folder)| folder.sub_path.is_empty()) {
+                if let Err(error) = self.write_folder(unit, &sent, index, spec, number, folder).await {
+                    tracing::debug!(task.id = %unit.task.id, path = folder.target, %error, "a folder keeps its files");
                 }
             }
         }
@@ -80,8 +81,10 @@ impl NodeExecutor {
         &self,
         unit: &TaskUnit,
         sent: &Sent,
-        (index, spec): (usize, &ContainerSpec),
-        (number, folder): (usize, &Folder),
+        index: usize,
+        spec: &ContainerSpec,
+        number: usize,
+        folder: &Folder,
     ) -> Result<(), ExecutorError> {
         let Some(pod) = PodDetails::of(spec) else { return Ok(()) };
         let tree = sources(unit, sent).tree(pod, folder)?;
@@ -92,7 +95,8 @@ impl NodeExecutor {
         let below = targets.filter_map(|target| Path::new(target).strip_prefix(&folder.target).ok()?.to_str());
         let mounts: Vec<String> =
             below.filter(|path| !path.is_empty() && !path.contains("..")).map(str::to_owned).collect();
-        let (gid, is_whole) = (folder.gid, folder.sub_path.is_empty());
+        let gid = folder.gid;
+        let is_whole = folder.sub_path.is_empty();
         let write = move || match is_whole {
             true => folders::write(&dir, &tree, gid, &mounts),
             false => folders::write_plain(&dir, &tree, gid),

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::{AWAITED_PAUSE, Retry, Worker, awaited_ports, boot_order, unwanted};
 use crate::executor::{Cause, Containers, Exit};
-use crate::task::step::{self, Goal, Ports, Situation, Step};
+use crate::task::step::{self, Goal, Ports, Situation, TaskStep};
 
 /// Docker's pauses: the first one, doubled up to the longest, and the first one again after a good run.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -65,7 +65,7 @@ impl Worker {
                     && self.deps.desired.has_other_replica(&self.unit.task);
             }
             Containers::Ended(exit)
-                if self.runs.due.is_none() && step::step(&self.situation) == Step::Restart(Cause::Exited) =>
+                if self.runs.due.is_none() && step::step(&self.situation) == TaskStep::Restart(Cause::Exited) =>
             {
                 self.count_end(&exit).await;
             }
@@ -79,7 +79,7 @@ impl Worker {
             // A container that is recycled has its end recorded instead.
             if pod.phase == TaskPhase::Unready
                 && matches!(reason, Some(Reason::Unhealthy { .. }))
-                && step::step(&self.situation) == Step::Wait
+                && step::step(&self.situation) == TaskStep::Wait
             {
                 let failure = TaskStatus { at: (self.deps.clock)(), reason: reason.clone(), ..self.status.clone() };
                 self.deps.executor.record_failure(&self.unit, &failure).await;
@@ -123,12 +123,12 @@ impl Worker {
         let (pod, (phase, reason)) = match &self.situation.containers {
             Containers::Running(running) => (&running.pod, readiness(running.health, &self.situation)),
             Containers::Ended(exit) => match step::step(&self.situation) {
-                Step::Restart(Cause::Stopped) => (&exit.pod, (TaskPhase::Stopped, None)),
-                Step::Restart(Cause::Exited) => {
+                TaskStep::Restart(Cause::Stopped) => (&exit.pod, (TaskPhase::Stopped, None)),
+                TaskStep::Restart(Cause::Exited) => {
                     let reason = self.runs.obstacle.clone().or_else(|| step::reason_of_end(&self.situation, exit));
                     (&exit.pod, (TaskPhase::BackingOff, reason))
                 }
-                Step::Restart(_) => (&exit.pod, (TaskPhase::Initializing, self.runs.obstacle.clone())),
+                TaskStep::Restart(_) => (&exit.pod, (TaskPhase::Initializing, self.runs.obstacle.clone())),
                 _ => return None,
             },
             Containers::Absent | Containers::Created => return None,
@@ -152,7 +152,9 @@ impl Worker {
             self.runs.backoff = None;
             self.runs.obstacle = None;
         }
-        let (deps, unit, mut goal) = (Arc::clone(&self.deps), self.unit.clone(), self.goal.clone());
+        let deps = Arc::clone(&self.deps);
+        let unit = self.unit.clone();
+        let mut goal = self.goal.clone();
         let is_due = tokio::select! {
             biased;
             () = unwanted(&mut goal) => return,
@@ -214,15 +216,19 @@ impl Worker {
         info!(task.id = %self.unit.task.id, "a container was restarted");
         self.retry = Retry::default();
         self.situation.ports = self.deps.desired.unit(self.unit.task.id).as_ref().map_or(Ports::Open, awaited_ports);
-        (self.runs.due, self.runs.obstacle, self.runs.was_ready) = (None, None, false);
-        (self.runs.restarted_at, self.runs.has_run) = (Some((self.deps.clock)()), true);
+        self.runs.due = None;
+        self.runs.obstacle = None;
+        self.runs.was_ready = false;
+        self.runs.restarted_at = Some((self.deps.clock)());
+        self.runs.has_run = true;
     }
 
     fn postpone(&mut self, reason: Reason) {
-        let (pause, _) = self.retry.failed();
+        let pause = self.retry.failed().pause;
         warn!(task.id = %self.unit.task.id, %reason, retry_in_seconds = pause.as_secs_f32(), "cannot restart a container");
         self.situation.prepared = false;
-        (self.runs.due, self.runs.obstacle) = (Some(Instant::now() + pause), Some(reason));
+        self.runs.due = Some(Instant::now() + pause);
+        self.runs.obstacle = Some(reason);
     }
 
     /// The container is stopped only once it can be started again.

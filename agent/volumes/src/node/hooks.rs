@@ -161,10 +161,12 @@ impl Hooked {
     /// Starts the command, and writes its standard output to `file`. Returns the end of its other output.
     async fn read(&self, id: &str, mut file: Option<tokio::fs::File>) -> Result<Vec<u8>, String> {
         let attached = self.engine.exec_start(id, false, false, None).await.map_err(|error| chain(&error))?;
-        let (mut output, mut said) = (attached.ok_or("it has no output")?.output, Vec::new());
+        let mut output = attached.ok_or("it has no output")?.output;
+        let mut said = Vec::new();
         let copied = async {
             while let Some(chunk) = output.next().await.transpose()? {
-                match file.as_mut().filter(|_| chunk.stream == OutputStream::Stdout) {
+                let dump = if chunk.stream == OutputStream::Stdout { file.as_mut() } else { None };
+                match dump {
                     Some(file) if !skep_mirror::has_room(&*file, chunk.bytes.len() as u64) => {
                         return Err(std::io::Error::other(
                             "the dump does not fit on the disk beside the running services",
@@ -187,7 +189,7 @@ impl Hooked {
     /// Also the processes that the shell has started.
     async fn kill(&self, id: &str) {
         let running = self.engine.exec(id).await.ok().filter(|exec| exec.running);
-        let mut pids = Vec::from_iter(running.and_then(|exec| Pid::from_raw(exec.pid.try_into().ok()?)));
+        let mut pids: Vec<_> = running.and_then(|exec| Pid::from_raw(exec.pid.try_into().ok()?)).into_iter().collect();
         while let Some(pid) = pids.pop() {
             // These fail if the process has already exited. A stopped one starts no other.
             _ = kill_process(pid, Signal::STOP);

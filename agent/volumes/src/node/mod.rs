@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_agent::managers::Managers;
-use skep_backend::ControlError;
 use skep_backend::attachments::ClusterError;
+use skep_proto::ControlError;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
 use skep_rpc::volumes::volumes_client::VolumesClient;
@@ -70,7 +70,7 @@ pub async fn needed_volumes(managers: &Managers, names: Vec<String>) -> Result<V
     }
 }
 
-/// See [`skep_backend::Swarm::other_owners`].
+/// See `Swarm::other_owners` of `skep-control`.
 pub async fn other_owners(managers: &Managers, names: Vec<String>) -> Option<BTreeMap<String, String>> {
     let names = &Names { names };
     let asking = managers.request(|manager| async move { VolumesClient::new(manager).owners(names.clone()).await });

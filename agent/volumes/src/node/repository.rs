@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-use skep_backend::protection::{Content, Repositories};
+use skep_backend::repositories::{Content, Repositories};
 use skep_backup::{Job, Outcome, Repository, Save, Stability, Storage};
 use skep_identity::clock::now;
 use skep_proto::model::Labels;
@@ -201,7 +201,8 @@ impl Repositories for Workers {
         keep: Retention,
     ) -> Result<(Backup, Result<(), String>), String> {
         let save = async {
-            let (Backup { sequence, at, labels, lineage, .. }, memory) = (backup, scratch()?);
+            let Backup { sequence, at, labels, lineage, .. } = backup;
+            let memory = scratch()?;
             let folder = match content {
                 Content::Secret(bytes) => {
                     tokio::fs::write(memory.path().join(STATE_FILE), bytes).await.map(|()| memory.path().to_owned())?

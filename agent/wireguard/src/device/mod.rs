@@ -126,7 +126,9 @@ impl Device {
         let (tap, offload) = tap::open(&options.name, options.mtu, tuning.offload.tap)
             .map_err(|(step, source)| Error::Interface { name: options.name.clone(), step, source })?;
         let offloads = Offloads { tap: offload, udp_segment: socket.udp_segment, udp_gro: socket.udp_gro };
-        let (name, listen, mtu) = (options.name.clone(), socket.listen, options.mtu);
+        let name = options.name.clone();
+        let listen = socket.listen;
+        let mtu = options.mtu;
         let mut device = Device::new(Parts { name, listen, mtu, tap, udp: socket.fd, offloads, tuning })?;
         device.start()?;
         Ok(device)
@@ -262,7 +264,8 @@ impl Device {
     /// The current state and all counters.
     pub fn status(&self) -> Status {
         let shared = &*self.shared;
-        let (now, wall) = (shared.now(), SystemTime::now());
+        let now = shared.now();
+        let wall = SystemTime::now();
         let peers = shared.table.load();
         let peers = peers.by_key.values().map(|remote| {
             let handshake_age = remote.core.lock().latest_handshake().map(|at| now.saturating_sub(at));

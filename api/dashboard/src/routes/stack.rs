@@ -18,7 +18,7 @@ use skep_proto::model::history::HistoryQuery;
 use skep_proto::model::role::Role;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Timestamp, Version};
-use skep_stack::{Request, StackError, Stacks, is_stack_name, previews, settings};
+use skep_stack::{Request, Rollback, StackError, Stacks, is_stack_name, previews, settings};
 
 use super::apply::{Refused, apply_if_seen};
 use super::page::respond_once;
@@ -89,7 +89,8 @@ impl App {
         let Query(choice) = Query::<Choice>::try_from_uri(&format!("/?{query}").parse().ok()?).ok()?;
         let backend = self.observer.backend();
         let audience = self.observer.audience();
-        let (key, now) = (format!("{audience:?} {stack}?{query}"), (backend.clock)());
+        let key = format!("{audience:?} {stack}?{query}");
+        let now = (backend.clock)();
         let release = snapshot.overview.releases.get(stack).map(|(meta, _)| meta.version);
         let shared = || self.shared.pasts.lock();
         shared().retain(|_, one| now.since(one.at) < REFRESH);
@@ -117,12 +118,12 @@ async fn gather(backend: &Backend, stack: String, window: Window, audience: Audi
         tokio::join!(revisions, backend.failures(&all), backend.load_history(&stepped), logs(backend, &stack, &window));
     let state = || Ok::<_, StackError>(backend.control()?.state());
     let variables = match audience {
-        Audience::Admins => state().and_then(|state| settings::variables(&*state, &stack)),
+        Audience::Admins => state().and_then(|state| settings::variables(&state, &stack)),
         Audience::Viewers => Ok(Default::default()),
     };
     let mut past = Past {
         variables: variables.map_err(|error| error.to_string()),
-        previews: state().and_then(|state| previews::list(&*state, &stack)).map_err(|error| error.to_string()),
+        previews: state().and_then(|state| previews::list(&state, &stack)).map_err(|error| error.to_string()),
         revisions: revisions.map_or(Err("The cluster has no leader.".into()), |all| all.map_err(|e| e.to_string())),
         failures: failures.map_err(|error| error.to_string()),
         load: load.map_err(|error| error.to_string()),
@@ -144,7 +145,8 @@ async fn gather(backend: &Backend, stack: String, window: Window, audience: Audi
 async fn logs(backend: &Backend, stack: &str, window: &Window) -> Result<Logs, String> {
     let grep = window.pattern();
     let query = HistoryQuery { grep, tail: Some(stack::LINES), ..window.query(stack, window.logs_end()) };
-    let (mut batches, mut logs) = (backend.search_logs(query).map_err(|error| error.to_string())?, Logs::default());
+    let mut batches = backend.search_logs(query).map_err(|error| error.to_string())?;
+    let mut logs = Logs::default();
     while let Some(batch) = batches.next().await {
         let lines = batch.lines.into_iter().filter_map(|line| Some((batch.origins.get(line.origin)?.clone(), line)));
         logs.lines.extend(lines);
@@ -159,14 +161,16 @@ pub async fn rollback(
     State(app): State<App>,
     Extension(session): Extension<Session>,
     Path((name, number)): Path<(String, u64)>,
-    (method, headers): (Method, HeaderMap),
+    method: Method,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Response {
     if session.role < Role::Admin {
         let text = "Rolling a stack back needs the role admin.";
         return html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response();
     }
-    let mut fields = url::form_urlencoded::parse(&body).filter(|_| method == Method::POST);
+    let form: &[u8] = if method == Method::POST { &body[..] } else { &[] };
+    let mut fields = url::form_urlencoded::parse(form);
     let seen = fields.find(|(key, _)| key == "seen").map(|(_, seen)| seen.into_owned());
     let backend = app.observer.backend().by(&session.name);
     let outcome = roll_back(backend, &name, number, seen).await.map_err(|error| error.0);
@@ -184,12 +188,9 @@ pub async fn rollback(
 
 async fn roll_back(backend: Backend, stack: &str, number: u64, seen: Option<String>) -> Result<Outcome, Refused> {
     let stacks = Stacks::new(backend)?;
-    let revisions = stacks.revisions(stack).await?;
-    let Some((found, last)) = revisions.iter().find(|one| one.number == number).zip(revisions.last()) else {
-        return Err(StackError::NotFound(format!("the stack {stack} has no release {number}")).into());
-    };
-    let request = Request { how: How { force: false, prune: Prune::Owned }, ..Request::of_rollback(found, last) };
+    let request = stacks.rollback(stack, Rollback { revision: Some(number), keep_secrets: false }).await?;
+    let request = Request { how: How { force: false, prune: Prune::Owned }, ..request };
     apply_if_seen(&stacks, request, &number.to_string(), seen).await?.map_err(|refusals| {
-        Refused(Vec::from_iter(refusals.iter().map(|one| format!("{}: {}", one.about, one.message))).join("\n"))
+        Refused(refusals.iter().map(|one| format!("{}: {}", one.about, one.message)).collect::<Vec<_>>().join("\n"))
     })
 }

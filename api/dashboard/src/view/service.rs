@@ -69,7 +69,7 @@ fn state(service: &ServiceOverview) -> String {
 /// A row for each place: the present task, and those before it.
 fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let all = &**service.tasks;
-    let place = |task: &Task| (task.slot, task.node.filter(|_| task.slot == 0));
+    let place = |task: &Task| (task.slot, if task.slot == 0 { task.node } else { None });
     let places = all.chunk_by(|a, b| place(a) == place(b)).scan(0, |at, tasks| {
         let from = *at;
         *at += tasks.len();
@@ -100,7 +100,8 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
     let range = from..from + tasks.len();
     // During an update with the order start-first, a place has two live tasks: the newer one is shown.
     let Some(slot) = service.slots.iter().rfind(|slot| range.contains(&slot.task)) else { return html! {} };
-    let (now, overview) = (&tasks[slot.task - from], cx.overview());
+    let now = &tasks[slot.task - from];
+    let overview = cx.overview();
     let earlier: Vec<&Task> = tasks.iter().filter(|task| task.id != now.id).collect();
     let past = |task: &Task| Slot { node: None, condition: Condition::of(task.status.state), ..*slot };
     let before: Vec<_> = earlier.iter().map(|task| (past(task), *task)).collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_proto::labels::IMAGE_LABEL;
-use skep_proto::model::stack::plan::{Difference, Loss, Plan, Step};
+use skep_proto::model::stack::plan::{Difference, Loss, Plan, PlanStep};
 use skep_proto::quantity::{bytes, cpus};
 use skep_proto::text::escaped;
 use skep_proto::units::format_duration;
@@ -41,7 +41,7 @@ const OUTLINED: usize = 3;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Report {
     pub stack: String,
-    pub changes: Vec<Change>,
+    pub changes: Vec<PlannedChange>,
     pub drift: Vec<Drift>,
     pub notes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -57,7 +57,7 @@ pub struct Drift {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Change {
+pub struct PlannedChange {
     /// `create`, `change` or `remove`.
     pub action: String,
     /// `service`, `network`, `secret`, `config` or `namespace`.
@@ -83,7 +83,7 @@ impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut actions = Vec::new();
         for step in &self.0.steps {
-            let (action, kind, name, fields) = parts(step);
+            let StepParts { action, kind, name, fields } = parts(step);
             actions.push(action);
             let sign = match action {
                 "create" => '+',
@@ -91,11 +91,11 @@ impl fmt::Display for Shown<'_> {
                 _ => '-',
             };
             writeln!(f, "{sign} {action} {kind} {name}")?;
-            if let Step::MakeService { spec, nodes, .. } = step {
+            if let PlanStep::MakeService { spec, nodes, .. } = step {
                 new_service::lines(spec, nodes).iter().try_for_each(|line| writeln!(f, "    {}", escaped(line)))?;
             }
             write_fields(f, &fields, is_of_pod(step))?;
-            if let Step::ChangeService { spec, replaces_tasks: true, .. } = step {
+            if let PlanStep::ChangeService { spec, replaces_tasks: true, .. } = step {
                 new_service::wait_of_visitors(spec).iter().try_for_each(|line| writeln!(f, "    {line}"))?;
             }
         }
@@ -106,7 +106,7 @@ impl fmt::Display for Shown<'_> {
                 drift.service
             )?;
             for field in &drift.fields {
-                let (is, should) = sides(field);
+                let Sides { old: is, new: should } = sides(field);
                 writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", word(field, true))))?;
             }
         }
@@ -152,7 +152,7 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -
             writeln!(f, "    {}", escaped(&line))?;
             continue;
         }
-        let (old, new) = sides(&field);
+        let Sides { old, new } = sides(&field);
         writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", word(&field, is_of_pod))))?;
     }
     Ok(())
@@ -161,16 +161,16 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -
 /// The name of the port, secret or config that the field belongs to, if that is added or removed as a whole. Its first
 /// field stands for all.
 fn whole_item(field: &Field, all: &[Field]) -> Option<(String, bool)> {
-    let (name, length, key) = words::item(&field.path)?;
+    let words::Item { name, length, key } = words::item(&field.path)?;
     let mut own = all.iter().filter(|other| other.path.starts_with(&field.path[..length]));
     let is_first = own.clone().next()?.path == field.path;
     own.any(|other| other.path[length..] == [key] && other.old.is_some() != other.new.is_some())
         .then_some((name, is_first))
 }
 
-fn is_of_pod(step: &Step) -> bool {
-    matches!(step, Step::SetNamespace { .. })
-        || matches!(step, Step::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
+fn is_of_pod(step: &PlanStep) -> bool {
+    matches!(step, PlanStep::SetNamespace { .. })
+        || matches!(step, PlanStep::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
 }
 
 /// Without the records of skep, and without the label that only repeats the image.
@@ -181,8 +181,13 @@ fn said(fields: &[Field]) -> impl Iterator<Item = &Field> {
         .filter(move |field| !(field.path[0] == "Storage" || (has_image && field.path == ["Labels", IMAGE_LABEL])))
 }
 
+struct Sides {
+    old: String,
+    new: String,
+}
+
 /// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
-fn sides(field: &Field) -> (String, String) {
+fn sides(field: &Field) -> Sides {
     let key = field.path.last().map_or("", String::as_str);
     let side = |value: Option<&Value>| match (value, value.and_then(Value::as_u64)) {
         (_, Some(nanos)) if DURATION_KEYS.contains(&key) => format_duration(Duration::from_nanos(nanos)),
@@ -194,7 +199,7 @@ fn sides(field: &Field) -> (String, String) {
         (Some(Value::String(text)), _) if text.contains("->") => format!("\"{text}\""),
         _ => value_shown(value),
     };
-    (side(field.old.as_ref()), side(field.new.as_ref()))
+    Sides { old: side(field.old.as_ref()), new: side(field.new.as_ref()) }
 }
 
 /// The target of the field's mount, and the rest of its path.
@@ -208,7 +213,8 @@ fn mount_field<'a>(fields: &'a [Field], target: &str, key: &str) -> Option<&'a F
 }
 
 fn mount_line(fields: &[Field], target: &str) -> String {
-    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let mut old = Vec::new();
+    let mut new = Vec::new();
     for field in ["Type", "Source"].into_iter().filter_map(|key| mount_field(fields, target, key)) {
         old.extend(field.old.iter().map(|value| value_shown(Some(value))));
         new.extend(field.new.iter().map(|value| value_shown(Some(value))));
@@ -217,35 +223,50 @@ fn mount_line(fields: &[Field], target: &str) -> String {
     format!("mount {target}: {} -> {}", side(old), side(new))
 }
 
-/// (action, kind, name, changed fields).
-fn parts(step: &Step) -> (&'static str, &'static str, &str, Vec<Field>) {
+struct StepParts<'a> {
+    action: &'static str,
+    kind: &'static str,
+    name: &'a str,
+    /// The changed fields.
+    fields: Vec<Field>,
+}
+
+impl<'a> StepParts<'a> {
+    fn whole(action: &'static str, kind: &'static str, name: &'a str) -> Self {
+        Self { action, kind, name, fields: Vec::new() }
+    }
+}
+
+fn parts(step: &PlanStep) -> StepParts<'_> {
     match step {
-        Step::MakeNetwork { name, .. } => ("create", "network", name, Vec::new()),
-        Step::MakeFile { kind, name, .. } => ("create", kind.word(), name, Vec::new()),
-        Step::SetNamespace { name, pods: None, .. } => ("remove", "namespace", name, Vec::new()),
-        Step::SetNamespace { name, pods: Some(pods), present } => {
+        PlanStep::MakeNetwork { name, .. } => StepParts::whole("create", "network", name),
+        PlanStep::MakeFile { kind, name, .. } => StepParts::whole("create", kind.word(), name),
+        PlanStep::SetNamespace { name, pods: None, .. } => StepParts::whole("remove", "namespace", name),
+        PlanStep::SetNamespace { name, pods: Some(pods), present } => {
             let fields = namespaces::changes(&present.clone().unwrap_or_default(), pods);
-            (if present.is_none() { "create" } else { "change" }, "namespace", name, fields)
+            let action = if present.is_none() { "create" } else { "change" };
+            StepParts { action, kind: "namespace", name, fields }
         }
-        Step::MakeService { name, .. } => ("create", "service", name, Vec::new()),
-        Step::ChangeService { name, difference, .. } => {
-            ("change", "service", name, fields::between(&difference.old, &difference.new))
+        PlanStep::MakeService { name, .. } => StepParts::whole("create", "service", name),
+        PlanStep::ChangeService { name, difference, .. } => {
+            let fields = fields::between(&difference.old, &difference.new);
+            StepParts { action: "change", kind: "service", name, fields }
         }
-        Step::RemoveService { name, .. } => ("remove", "service", name, Vec::new()),
-        Step::RemoveNetwork { name, .. } => ("remove", "network", name, Vec::new()),
-        Step::RemoveFile { kind, name, .. } => ("remove", kind.word(), name, Vec::new()),
+        PlanStep::RemoveService { name, .. } => StepParts::whole("remove", "service", name),
+        PlanStep::RemoveNetwork { name, .. } => StepParts::whole("remove", "network", name),
+        PlanStep::RemoveFile { kind, name, .. } => StepParts::whole("remove", kind.word(), name),
     }
 }
 
 impl Shown<'_> {
     pub fn report(&self) -> Report {
-        let change = |step: &Step| {
-            let (action, kind, name, fields) = parts(step);
+        let change = |step: &PlanStep| {
+            let StepParts { action, kind, name, fields } = parts(step);
             let (fields, nodes) = match step {
-                Step::MakeService { spec, nodes, .. } => (new_service::fields(spec), Some(nodes.clone())),
+                PlanStep::MakeService { spec, nodes, .. } => (new_service::fields(spec), Some(nodes.clone())),
                 _ => (fields.iter().map(hidden).collect(), None),
             };
-            Change { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
+            PlannedChange { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
         };
         let changes = self.0.steps.iter().map(change).collect();
         Report {
@@ -259,11 +280,11 @@ impl Shown<'_> {
 
     /// The services that it creates, changes and removes, for the history. It has no values.
     pub fn outline(&self) -> String {
-        let of_step = |step: &Step| {
-            let (action, "service", name, fields) = parts(step) else { return None };
+        let of_step = |step: &PlanStep| {
+            let StepParts { action, kind: "service", name, fields } = parts(step) else { return None };
             let name = name.strip_prefix(&self.0.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
             let fields = said(&fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
-            let fields = Vec::from_iter(fields.map(|field| word(field, is_of_pod(step))));
+            let fields: Vec<_> = fields.map(|field| word(field, is_of_pod(step))).collect();
             Some(match (action, &fields[..]) {
                 ("create", _) => format!("+{name}"),
                 ("remove", _) => format!("-{name}"),
@@ -272,9 +293,9 @@ impl Shown<'_> {
                 (_, [first, others @ ..]) => format!("{name} ({first} and {} more)", others.len()),
             })
         };
-        let all = Vec::from_iter(self.0.steps.iter().filter_map(of_step));
+        let all: Vec<_> = self.0.steps.iter().filter_map(of_step).collect();
         let more = all.len().checked_sub(OUTLINED).filter(|more| *more > 0).map(|more| format!("{more} more"));
-        escaped(&Vec::from_iter(all.into_iter().take(OUTLINED).chain(more)).join(", "))
+        escaped(&all.into_iter().take(OUTLINED).chain(more).collect::<Vec<_>>().join(", "))
     }
 
     /// The numbers of created, changed and removed objects, for the history.
@@ -292,7 +313,7 @@ mod tests {
     fn durations_mounts_and_routes_are_readable() {
         let line = |path: &str, old: Value, new: Value| {
             let field = Field { path: path.split(' ').map(str::to_owned).collect(), old: Some(old), new: Some(new) };
-            let (old, new) = sides(&field);
+            let Sides { old, new } = sides(&field);
             format!("{}: {old} -> {new}", word(&field, false))
         };
         assert_eq!(line("UpdateConfig Delay", 0.into(), 300_000_000_000_u64.into()), "update_config.delay: 0s -> 5m");

@@ -45,7 +45,8 @@ pub fn read(mode: &str, config: json::NetworkingConfig, disabled: bool) -> Resul
     }
     let mut list = Vec::new();
     if ["", "default", "bridge"].contains(&mode) {
-        let (mut uses_bridge, mut bridge) = (false, NetworkEndpoint::default());
+        let mut uses_bridge = false;
+        let mut bridge = NetworkEndpoint::default();
         for endpoint in ["default", "bridge"].into_iter().filter_map(|name| endpoints.remove(name)) {
             uses_bridge = true;
             let endpoint = read_endpoint("bridge", endpoint)?;
@@ -152,7 +153,7 @@ fn read_mac(text: &str) -> Result<Option<[u8; 6]>, RequestError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let part = |part: &str| u8::from_str_radix(part, 16).ok().filter(|_| part.len() == 2);
+    let part = |part: &str| if part.len() == 2 { u8::from_str_radix(part, 16).ok() } else { None };
     let parts: Option<Vec<u8>> = text.split([':', '-']).map(part).collect();
     let mac = parts.and_then(|parts| <[u8; 6]>::try_from(parts).ok());
     // The lowest bit of the first byte marks groups, and no interface can have such an address.

@@ -6,8 +6,8 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use serde_json::{Value, json};
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
+use skep_control::ControlPlane;
+use skep_core::view::View;
 use skep_proto::model::stack::previews;
 use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::percent;
@@ -41,13 +41,16 @@ fn forbidden(what: &str) -> ApiError {
 pub async fn answer(
     api: Router,
     control: &dyn ControlPlane,
-    (token, limit): (&str, StackLimit),
+    token: &str,
+    limit: StackLimit,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let (uri, method) = (request.uri().clone(), request.method().clone());
+    let uri = request.uri().clone();
+    let method = request.method().clone();
     let route = split_version(uri.path()).map_or(uri.path(), |(_, rest)| rest);
     let version = &uri.path()[..uri.path().len() - route.len()];
-    let (mut path, mut query) = (route.to_owned(), uri.query().unwrap_or_default().to_owned());
+    let mut path = route.to_owned();
+    let mut query = uri.query().unwrap_or_default().to_owned();
     let parts: Vec<&str> = route.split('/').skip(1).collect();
     // The key of the service's or network's id in the items of a list.
     let mut listed = None;
@@ -101,7 +104,7 @@ pub async fn answer(
             path = [&["", kind, id.as_str()], rest].concat().join("/");
         }
         ("GET", ["distribution", image @ .., "json"])
-            if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &*control.state())) => {}
+            if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &control.state())) => {}
         ("POST", ["build"]) => query = build_query(&query, token, &limit, &*control.current_state().await?)?,
         _ => {
             return Err(forbidden(&format!("{method} {route}: it works with skep apply, and reads services and logs")));
@@ -110,11 +113,14 @@ pub async fn answer(
     *request.uri_mut() = format!("{version}{path}?{query}").parse().map_err(|_| forbidden("this address"))?;
     request.extensions_mut().insert(limit.clone());
     let response = api.oneshot(request).await.into_response();
-    let Some(key) = listed.filter(|_| response.status().is_success()) else { return Ok(response) };
+    if !response.status().is_success() {
+        return Ok(response);
+    }
+    let Some(key) = listed else { return Ok(response) };
     let services = control.state().services().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
     let networks = control.state().networks().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
     let own = services.map(|service| service.id.to_string()).chain(networks.map(|network| network.id.to_string()));
-    let own = BTreeSet::from_iter(own);
+    let own: BTreeSet<_> = own.into_iter().collect();
     let (mut head, body) = response.into_parts();
     let body =
         axum::body::to_bytes(body, usize::MAX).await.map_err(|error| ApiError::bad_gateway(error.to_string()))?;
@@ -126,7 +132,7 @@ pub async fn answer(
 }
 
 /// The query of a build that can change no other stack's images, or the steps that are cached for them.
-fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn ClusterState) -> Result<String, ApiError> {
+fn build_query(query: &str, token: &str, limit: &StackLimit, state: &View) -> Result<String, ApiError> {
     let mut kept = form_urlencoded::Serializer::new(String::new());
     let mut arguments: BTreeMap<String, Option<String>> = BTreeMap::new();
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {

@@ -18,15 +18,18 @@ const AUTHOR: &str = "git";
 pub fn for_repository(api: Router, backend: Backend, stack: &str, is_admin: bool) -> Router {
     let stack = stack.to_owned();
     Router::new().fallback(move |request: Request| {
-        let (api, backend, stack) = (api.clone(), backend.clone(), stack.clone());
-        async move { answer(api, &backend, (stack, is_admin), request).await.into_response() }
+        let api = api.clone();
+        let backend = backend.clone();
+        let stack = stack.clone();
+        async move { answer(api, &backend, stack, is_admin, request).await.into_response() }
     })
 }
 
 async fn answer(
     api: Router,
     backend: &Backend,
-    (stack, is_admin): (String, bool),
+    stack: String,
+    is_admin: bool,
     mut request: Request,
 ) -> Result<Response, ApiError> {
     let control = backend.control()?;
@@ -34,7 +37,7 @@ async fn answer(
     if is_admin {
         return Ok(api.oneshot(request).await.into_response());
     }
-    let limit = StackLimit::of_repository(&stack, &*control.state());
+    let limit = StackLimit::of_repository(&stack, &control.state());
     // No token has a colon in its name, so none shares the caches of these builds.
-    limited::answer(api, &*control, (&format!("{AUTHOR}:{stack}"), limit), request).await
+    limited::answer(api, &*control, &format!("{AUTHOR}:{stack}"), limit, request).await
 }

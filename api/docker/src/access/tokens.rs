@@ -5,7 +5,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::header::AUTHORIZATION;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, confirmed_state, find_any_token, is_token};
 use skep_proto::model::role::Role;
@@ -17,7 +17,7 @@ use crate::api_version::split_version;
 use crate::closable::Closer;
 use crate::error::ApiError;
 use crate::peer::Peer;
-use crate::routes::follows::HOOKS;
+use crate::skep::follows::HOOKS;
 
 const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
                         docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";
@@ -30,7 +30,10 @@ const UNVERSIONED: &str = "_ping skep auth build commit configs containers distr
 pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
     let viewers = read_only(api.clone());
     Router::new().fallback(move |request: Request| {
-        let (routers, backend, pages) = ((api.clone(), viewers.clone()), backend.clone(), pages.clone());
+        let api = api.clone();
+        let viewers = viewers.clone();
+        let backend = backend.clone();
+        let pages = pages.clone();
         async move {
             let path = request.uri().path();
             let first = path.split('/').nth(1).unwrap_or_default();
@@ -39,23 +42,19 @@ pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
             }
             // A webhook's request is signed instead.
             if path.starts_with(HOOKS) && request.method() == http::Method::POST {
-                return routers.0.oneshot(request).await.into_response();
+                return api.oneshot(request).await.into_response();
             }
-            answer(routers, &backend, request).await.into_response()
+            answer(api, viewers, &backend, request).await.into_response()
         }
     })
 }
 
-async fn answer(
-    (api, viewers): (Router, Router),
-    backend: &Backend,
-    mut request: Request,
-) -> Result<Response, ApiError> {
+async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Request) -> Result<Response, ApiError> {
     let refusal = || ApiError::unauthorized(NO_TOKEN);
     let header = request.headers_mut().remove(AUTHORIZATION);
     let text = header.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let text = text.filter(|text| is_token(text)).ok_or_else(refusal)?;
-    let find = |state: &dyn ClusterState| {
+    let find = |state: &View| {
         let token = find_any_token(state, text, (backend.clock)())?;
         Some((Credential::new(backend, state, &[&token.path()], token.expires), token))
     };
@@ -75,8 +74,8 @@ async fn answer(
     });
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
-            let limit = StackLimit::of_token(token.stacks).with_previews(&*control.state());
-            limited::answer(api, &*control, (&token.name, limit), request).await?
+            let limit = StackLimit::of_token(token.stacks).with_previews(&control.state());
+            limited::answer(api, &*control, &token.name, limit, request).await?
         }
         Role::Admin => api.oneshot(request).await.into_response(),
         Role::Operator | Role::Viewer => viewers.oneshot(request).await.into_response(),

@@ -19,14 +19,14 @@ pub enum Removal {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum LifecycleRequest {
     Start,
     Stop,
     Restart,
     Remove,
 }
 
-impl Change {
+impl LifecycleRequest {
     /// What a request asks for, and of which container.
     pub fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
         let rest = path.strip_prefix("/containers/")?;
@@ -86,15 +86,18 @@ mod tests {
             ("docker-compose down --dry-run", None),
             ("docker-compose -f", None),
         ] {
-            assert_eq!(removal(&Vec::from_iter(line.split(' ').map(str::to_owned))), expected, "{line}");
+            assert_eq!(removal(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()), expected, "{line}");
         }
     }
 
     #[test]
     fn a_request_that_only_reads_changes_nothing() {
-        assert_eq!(Change::of(&Method::POST, "/containers/a/restart"), Some((Change::Restart, "a")));
-        assert_eq!(Change::of(&Method::DELETE, "/containers/a"), Some((Change::Remove, "a")));
-        assert_eq!(Change::of(&Method::GET, "/containers/a/restart"), None);
+        assert_eq!(
+            LifecycleRequest::of(&Method::POST, "/containers/a/restart"),
+            Some((LifecycleRequest::Restart, "a"))
+        );
+        assert_eq!(LifecycleRequest::of(&Method::DELETE, "/containers/a"), Some((LifecycleRequest::Remove, "a")));
+        assert_eq!(LifecycleRequest::of(&Method::GET, "/containers/a/restart"), None);
     }
 
     proptest! {

@@ -13,14 +13,14 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_operations::{Surveys, applied};
 use skep_proto::labels::{OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::action::Action;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeId, Service, Task};
 
-use super::commands::{self, Change, Removal};
+use super::commands::{self, LifecycleRequest, Removal};
 use super::{is_applied, is_compose};
 use crate::HttpEngines;
 use crate::error::ApiError;
@@ -67,7 +67,8 @@ fn of_stop(service: &str) -> String {
 /// With Docker, a restart brings the edit of a mounted file. A task on another node than the original has a copy.
 async fn of_edits(app: &App, service: &Service, task: &Task) -> Option<String> {
     let copies = service.spec.mounts().filter_map(|mount| mount.volume.as_ref()?.files.as_deref());
-    let (state, mut edited) = (app.control().ok()?.state(), Vec::new());
+    let state = app.control().ok()?.state();
+    let mut edited = Vec::new();
     for files in copies.filter(|files| files.node != task.node) {
         let query = SurveyQuery { originals: vec![files.clone()], ..SurveyQuery::default() };
         let found = app.backend.survey(files.node.into_iter().collect(), &query).await;
@@ -75,7 +76,8 @@ async fn of_edits(app: &App, service: &Service, task: &Task) -> Option<String> {
         let node = &node.description.hostname;
         edited.extend(found.into_values().flat_map(|survey| survey.edited).map(|file| format!("{file} on {node}")));
     }
-    let (name, paths) = (&service.spec.annotations.name, edited.join(", "));
+    let name = &service.spec.annotations.name;
+    let paths = edited.join(", ");
     (!edited.is_empty()).then(|| {
         format!(
             "{name} runs on another node, with a copy that lacks the edit of {paths}: `skep apply` in that project \
@@ -92,7 +94,7 @@ pub(crate) fn begin_command(
     peer: Option<&Peer>,
 ) -> Result<(), ApiError> {
     let (true, Ok(control)) = (is_compose(headers), app.control()) else { return Ok(()) };
-    if !is_applied(&*control.state(), project) {
+    if !is_applied(&control.state(), project) {
         app.compose.all().remove(project);
         return Ok(());
     }
@@ -106,32 +108,32 @@ pub(crate) fn begin_command(
 
 /// Sees Compose's requests about the containers of stacks, before they go to their nodes.
 pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
-    let asked = Change::of(request.method(), request.uri().path());
+    let asked = LifecycleRequest::of(request.method(), request.uri().path());
     let (Some((change, id)), true, Ok(control)) = (asked, is_compose(request.headers()), app.control()) else {
         return next.run(request).await;
     };
-    let found = find(&*control.state(), id);
-    let Some((project, service, task)) = found else { return next.run(request).await };
+    let found = find(&control.state(), id);
+    let Some(StackContainer { stack: project, service, task }) = found else { return next.run(request).await };
     app.compose.note_request(&project, request.extensions().get(), false);
     let has_ended = task.status.state.is_terminal();
     let answer = match (change, service.spec.task.restarts_in_place) {
-        (Change::Remove, _) => Some(refuse(&app, &project, of_removal(&project)).await),
-        (Change::Stop, _) if has_ended || task.is_stopped() => None,
-        (Change::Stop, true) => match app.compose.note_stop(&project, &task) {
+        (LifecycleRequest::Remove, _) => Some(refuse(&app, &project, of_removal(&project)).await),
+        (LifecycleRequest::Stop, _) if has_ended || task.is_stopped() => None,
+        (LifecycleRequest::Stop, true) => match app.compose.note_stop(&project, &task) {
             Ok(()) => None,
             Err(refusal) => Some(refuse(&app, &project, refusal).await),
         },
-        (Change::Stop, false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
-        (Change::Start, false) if !has_ended => None,
+        (LifecycleRequest::Stop, false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
+        (LifecycleRequest::Start, false) if !has_ended => None,
         // With Swarm's life cycle, a container runs only once.
-        (Change::Start | Change::Restart, false) => {
+        (LifecycleRequest::Start | LifecycleRequest::Restart, false) => {
             Some(match app.backend.perform(&Action::Restart { service: service.id.to_string() }).await {
                 Ok(_) => StatusCode::NO_CONTENT.into_response(),
                 Err(error) => ApiError::from(error).into_response(),
             })
         }
-        (Change::Start, true) if !has_ended && !task.is_stopped() => None,
-        (Change::Start | Change::Restart, true) => {
+        (LifecycleRequest::Start, true) if !has_ended && !task.is_stopped() => None,
+        (LifecycleRequest::Start | LifecycleRequest::Restart, true) => {
             of_edits(&app, &service, &task).await.map(|refusal| ApiError::conflict(refusal).into_response())
         }
     };
@@ -141,8 +143,13 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
     }
 }
 
-/// The stack, the service and the task of a container.
-fn find(state: &dyn ClusterState, container: &str) -> Option<(String, Arc<Service>, Task)> {
+struct StackContainer {
+    stack: String,
+    service: Arc<Service>,
+    task: Task,
+}
+
+fn find(state: &View, container: &str) -> Option<StackContainer> {
     state.services().into_iter().find_map(|service| {
         let labels = &service.spec.annotations.labels;
         if labels.contains_key(OBJECT_LABEL) {
@@ -151,7 +158,7 @@ fn find(state: &dyn ClusterState, container: &str) -> Option<(String, Arc<Servic
         let stack = labels.get(STACK_LABEL)?.clone();
         let mut tasks = applied::tasks(state, &service).into_iter();
         let task = tasks.find(|task| ContainerId::of_task(task.id, 0).to_string() == container)?;
-        Some((stack, service, task))
+        Some(StackContainer { stack, service, task })
     })
 }
 
@@ -165,7 +172,8 @@ async fn refuse(app: &App, project: &str, refusal: String) -> Response {
     };
     let engines = HttpEngines::new(Arc::new(Arc::clone(&app.backend.swarm)));
     let restore = async move {
-        let (_alone, mut failures) = (restoring.lock().await, String::new());
+        let _alone = restoring.lock().await;
+        let mut failures = String::new();
         for (node, container) in stopped.into_iter().rev() {
             if let Err(error) = engines.start_after_stop(node, container).await {
                 failures = format!("; a container stays stopped ({error}): run `docker compose start`");
@@ -180,7 +188,8 @@ async fn refuse(app: &App, project: &str, refusal: String) -> Response {
 impl Commands {
     fn note_request(&self, project: &str, peer: Option<&Peer>, is_list: bool) {
         let mut all = self.all();
-        let (command, connection) = (all.entry(project.to_owned()).or_default(), peer.map(Peer::connection));
+        let command = all.entry(project.to_owned()).or_default();
+        let connection = peer.map(Peer::connection);
         if connection.is_some_and(|own| command.connections.contains(own)) {
             return;
         }

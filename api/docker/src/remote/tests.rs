@@ -1,7 +1,7 @@
 //! The bytes between nodes. The answers are those of released nodes.
 
 use parking_lot::Mutex;
-use skep_backend::ControlError;
+use skep_proto::ControlError;
 use skep_proto::model::engine::OutputStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -15,7 +15,8 @@ struct Node(&'static str, Arc<Mutex<Vec<String>>>);
 #[async_trait]
 impl EngineStreams for Node {
     async fn open(&self, _: NodeId) -> Result<BoxDuplex, ControlError> {
-        let (answer, lines) = (self.0, Arc::clone(&self.1));
+        let answer = self.0;
+        let lines = Arc::clone(&self.1);
         let (client, mut server) = tokio::io::duplex(4096);
         tokio::spawn(async move {
             let mut head = String::new();

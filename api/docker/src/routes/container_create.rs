@@ -104,13 +104,17 @@ pub(crate) async fn create(
 /// The error for a name that no image can have. An id is no reference, but may name an image.
 fn malformed_reference(image: &str) -> Option<ApiError> {
     let is_id = image.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let error = image.parse::<Reference>().err().filter(|_| !is_id)?;
+    if is_id {
+        return None;
+    }
+    let error = image.parse::<Reference>().err()?;
     Some(ApiError::bad_request(error.to_string()))
 }
 
 /// Applies what differs between the versions of the API to a request. Returns warnings.
 fn for_version(body: &mut json::ContainerCreate, version: ApiVersion) -> Result<Vec<String>, ApiError> {
-    let (host, endpoints) = (&mut body.host_config, &body.networking_config.endpoints_config);
+    let host = &mut body.host_config;
+    let endpoints = &body.networking_config.endpoints_config;
     if version < ApiVersion(1, 40) && host.ipc_mode.is_empty() {
         "shareable".clone_into(&mut host.ipc_mode);
     }
@@ -151,7 +155,8 @@ pub(super) async fn check_addresses(
 
 /// Resolves the containers that the new one shares something with.
 async fn join_others(app: &App, new: &mut NewContainer) -> Result<(), ApiError> {
-    let (sharing, config) = (&new.sharing, &mut new.config);
+    let sharing = &new.sharing;
+    let config = &mut new.config;
     if let Some(other) = &sharing.pid_of {
         config.isolation.pid_of = Some(find(app, other).await?.config.id);
     }
@@ -168,7 +173,8 @@ async fn join_others(app: &App, new: &mut NewContainer) -> Result<(), ApiError> 
     }
     for link in &new.links {
         let target = link_target(app, &link.name).await?;
-        let (container, name) = (target.config.id, target.config.name);
+        let container = target.config.id;
+        let name = target.config.name;
         config.links.push(ContainerLink { container, name, alias: link.alias.clone() });
     }
     Ok(())
@@ -212,7 +218,7 @@ async fn find(app: &App, name: &str) -> Result<Container, ApiError> {
 /// the node can run a platform is up to its kernel (binfmt_misc).
 async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), ApiError> {
     let Ok(found) = app.engine().image(image).await else { return Ok(()) };
-    let (os, architecture) = normalized(platform);
+    let WantedPlatform { os, architecture } = normalized(platform);
     if os.is_none_or(|os| os == found.os) && architecture.is_none_or(|wanted| wanted == found.architecture) {
         return Ok(());
     }
@@ -222,14 +228,20 @@ async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), Ap
     )))
 }
 
+#[derive(Debug, PartialEq)]
+struct WantedPlatform<'a> {
+    os: Option<&'a str>,
+    architecture: Option<&'a str>,
+}
+
 /// Splits `linux/x86_64`, `amd64` or `linux` into operating system and architecture, in Go's names (containerd
 /// `platforms`).
-fn normalized(platform: &str) -> (Option<&str>, Option<&str>) {
+fn normalized(platform: &str) -> WantedPlatform<'_> {
     match platform.split('/').collect::<Vec<_>>()[..] {
-        [os @ ("linux" | "windows" | "darwin" | "freebsd")] => (Some(os), None),
-        [word] => (None, Some(go_architecture(word))),
-        [os, word, ..] => (Some(os), Some(go_architecture(word))),
-        [] => (None, None),
+        [os @ ("linux" | "windows" | "darwin" | "freebsd")] => WantedPlatform { os: Some(os), architecture: None },
+        [word] => WantedPlatform { os: None, architecture: Some(go_architecture(word)) },
+        [os, word, ..] => WantedPlatform { os: Some(os), architecture: Some(go_architecture(word)) },
+        [] => WantedPlatform { os: None, architecture: None },
     }
 }
 
@@ -239,9 +251,10 @@ mod tests {
 
     #[test]
     fn platforms_are_written_in_many_ways() {
-        assert_eq!(normalized("linux/x86_64"), (Some("linux"), Some("amd64")));
-        assert_eq!(normalized("linux/arm64/v8"), (Some("linux"), Some("arm64")));
-        assert_eq!(normalized("aarch64"), (None, Some("arm64")));
-        assert_eq!(normalized("linux"), (Some("linux"), None));
+        let wanted = |os, architecture| WantedPlatform { os, architecture };
+        assert_eq!(normalized("linux/x86_64"), wanted(Some("linux"), Some("amd64")));
+        assert_eq!(normalized("linux/arm64/v8"), wanted(Some("linux"), Some("arm64")));
+        assert_eq!(normalized("aarch64"), wanted(None, Some("arm64")));
+        assert_eq!(normalized("linux"), wanted(Some("linux"), None));
     }
 }

@@ -72,7 +72,7 @@ async fn read(
     Ok(tar(&stat, Body::from_stream(archive)))
 }
 
-pub(super) fn tar(stat: &PathStat, archive: Body) -> Response {
+pub(crate) fn tar(stat: &PathStat, archive: Body) -> Response {
     let mut response = with_stat(stat, archive);
     response.headers_mut().insert(CONTENT_TYPE, TAR);
     response
@@ -102,7 +102,7 @@ async fn write(
 async fn changes(
     State(local): State<Local>,
     Path(id): Path<String>,
-) -> Result<axum::Json<Vec<json::Change>>, ApiError> {
+) -> Result<axum::Json<Vec<json::FilesystemChange>>, ApiError> {
     Ok(axum::Json(files::show_changes(local.engine.changes(&id).await?)))
 }
 
@@ -129,7 +129,8 @@ async fn make_image(
     AnyJson(config): AnyJson<ContainerCreate>,
 ) -> Result<(StatusCode, axum::Json<Committed>), ApiError> {
     let first = |key: &str| pairs.iter().find(|(name, _)| name == key).map_or("", |(_, value)| value.as_str());
-    let (container, repository) = (first("container"), first("repo"));
+    let container = first("container");
+    let repository = first("repo");
     if container.is_empty() {
         return Err(ApiError::bad_request("bad parameter: 'container' cannot be empty"));
     }

@@ -55,8 +55,9 @@ async fn measure(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<json::DiskUsage, ApiError> {
     let engine = app.engine();
-    let (mut images, containers, mut volumes) =
-        (engine.images().await?, engine.containers(true).await?, engine.volumes().await?);
+    let mut images = engine.images().await?;
+    let containers = engine.containers(true).await?;
+    let mut volumes = engine.volumes().await?;
     images.retain(|_| is_wanted("image"));
     volumes.retain(|_| is_wanted("volume"));
     let now = (app.local.clock)();
@@ -70,9 +71,11 @@ async fn measure(
         shown_images.push(shown);
     }
     let mut shown_containers = Vec::with_capacity(containers.len());
-    for container in containers.iter().filter(|_| is_wanted("container")) {
-        let size = size_of(engine, container).await;
-        shown_containers.push(container_view::summary(container, now, size));
+    if is_wanted("container") {
+        for container in &containers {
+            let size = size_of(engine, container).await;
+            shown_containers.push(container_view::summary(container, now, size));
+        }
     }
     let mut shown_volumes = Vec::with_capacity(volumes.len());
     for volume in &volumes {

@@ -7,12 +7,13 @@ use axum::routing::{get, post};
 use http::header::USER_AGENT;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
-use skep_backend::ControlPlane;
-use skep_backend::control::Resolve;
-use skep_backend::control::{ControlError, ObjectFilter, ServiceUpdate};
+use skep_control::{ControlPlane, ObjectFilter};
+use skep_core::admission::services::ServiceUpdate;
+use skep_core::stacks::Resolve;
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::{service, validate};
 use skep_docker_json::types::service as json;
+use skep_proto::ControlError;
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::autoscale;
 use skep_proto::model::service::ServiceSpec;
@@ -34,7 +35,6 @@ pub(crate) fn routes() -> Router<App> {
         .route("/services/{id}", get(inspect).delete(remove))
         .route("/services/{id}/update", post(update))
         .route("/services/{id}/logs", get(super::logs::service))
-        .route("/skep/services/{id}/rebalance", post(rebalance))
 }
 
 #[derive(Deserialize)]
@@ -106,7 +106,7 @@ async fn create(
     let resolve = resolution(&query.resolve_image, &headers)?;
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
-    warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
+    warnings.extend(skep_control::gateway::terms(&spec, &control.state()));
     warnings.extend(about_settings(&spec));
     warnings.extend(skep_stack::empty_starts(&spec, None, &*control).await);
     let id = control.create_service(spec.clone()).await?.to_string();
@@ -156,15 +156,19 @@ async fn update(
     if has_client_resolved {
         warnings.extend(app.backend.keep_pins_without_registry(&mut spec, &id).await);
     }
-    warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
-    warnings.extend(about_settings(&spec).filter(|_| !rollback));
+    warnings.extend(skep_control::gateway::terms(&spec, &control.state()));
+    if !rollback {
+        warnings.extend(about_settings(&spec));
+    }
     if !rollback && autoscale::has_any(&spec.annotations.labels) {
         let present = control.service(&id).await?.service;
         let is_scaling = present.spec.mode != spec.mode && present.meta.version == at && present.spec.task == spec.task;
-        warnings.extend(is_scaling.then(|| {
-            "the service is autoscaled and keeps its tasks: change its labels skep.autoscale.min and .max instead"
-                .into()
-        }));
+        if is_scaling {
+            warnings.push(
+                "the service is autoscaled and keeps its tasks: change its labels skep.autoscale.min and .max instead"
+                    .into(),
+            );
+        }
     }
     let before = control.state().service_named(&spec.annotations.name);
     if let Some(before) = &before {
@@ -186,13 +190,6 @@ async fn update(
 /// `DELETE /services/{id}` (Engine API, Service, "Delete a service"). Answers 200.
 async fn remove(app: App, Path(id): Path<String>) -> Result<(), ApiError> {
     Ok(app.control()?.remove_service(&id).await?)
-}
-
-/// `POST /skep/services/{id}/rebalance`: spreads a service's running tasks over the nodes once (`skep service
-/// rebalance`).
-async fn rebalance(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    app.control()?.rebalance_service(&id).await?;
-    Ok(StatusCode::NO_CONTENT)
 }
 
 /// A fault is only a warning here: `docker stack deploy` creates services in any order.
@@ -250,7 +247,8 @@ fn set_registry_auth(containers: &mut [ContainerSpec], headers: &HeaderMap) {
         let is_of_first = Some(split_registry(&container.image).0) == first.as_deref();
         container.registry_auth = match &by_image {
             Some(by_image) => by_image.for_image(&container.image),
-            None => given.clone().filter(|_| is_of_first),
+            None if is_of_first => given.clone(),
+            None => None,
         };
     }
 }

@@ -6,8 +6,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
-use skep_backend::control::{TaskFilter, TaskView};
-use skep_backend::state::ClusterState;
+use skep_backend::swarm::TaskView;
+use skep_control::TaskFilter;
+use skep_core::view::View;
 use skep_docker_json::spec::task;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::task as json;
@@ -40,12 +41,13 @@ async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<
     if !query.filters.any("runtime", |runtime| runtime == "container") {
         return Ok(axum::Json([(); 0]).into_response());
     }
-    let (tasks, state) = (control.tasks(&filter).await?, control.state());
-    Ok(crate::list::answer(tasks, move |view| show(view, &*state)).await)
+    let tasks = control.tasks(&filter).await?;
+    let state = control.state();
+    Ok(crate::list::answer(tasks, move |view| show(view, &state)).await)
 }
 
 /// A node that leaves stops its tasks after its last report. The store keeps them as running, since it may return.
-fn show(view: &TaskView, state: &dyn ClusterState) -> json::Task {
+fn show(view: &TaskView, state: &View) -> json::Task {
     let mut shown = task::show(view);
     if view.task.status.state == TaskState::Running
         && let Some(node) = view.task.node.and_then(|id| state.node(id))
@@ -89,7 +91,7 @@ fn read_filter(filters: &Filters) -> Result<TaskFilter, ApiError> {
 async fn inspect(State(app): State<App>, Path(id): Path<String>) -> Result<axum::Json<json::Task>, ApiError> {
     let control = app.control()?;
     let view = control.task(&id).await?;
-    Ok(axum::Json(show(&view, &*control.state())))
+    Ok(axum::Json(show(&view, &control.state())))
 }
 
 #[cfg(test)]
@@ -111,7 +113,8 @@ mod tests {
             world.node("w1").state = NodeState::Down;
             world.node("w1").message = message.into();
             world.tasks[0].desired = TaskState::Running;
-            let (task, vitals) = (world.tasks[0].clone().into(), TaskVitals::default());
+            let task = world.tasks[0].clone().into();
+            let vitals = TaskVitals::default();
             let view = TaskView { task, container: None, vitals, networks: Vec::new(), job_iteration: None };
             let shown = show(&view, &world.state());
             assert_eq!([shown.desired_state, shown.status.state], expected);

@@ -8,8 +8,8 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use http::StatusCode;
 use serde::Deserialize;
-use skep_backend::control::LocalState;
 use skep_backend::engine::NewVolume;
+use skep_control::LocalState;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::volume as json;
 use skep_operations::volumes::is_anonymous;
@@ -76,7 +76,7 @@ async fn create(
     // The answer has no field for a warning. Compose gets one with its containers, so that a file can serve both it and
     // `skep apply`.
     if !body.labels.contains_key(PROJECT_LABEL)
-        && let Some(text) = why_unprotected(&app, &body.name, &body.labels, (&body.driver, &body.driver_opts))
+        && let Some(text) = why_unprotected(&app, &body.name, &body.labels, &body.driver, &body.driver_opts)
     {
         return Err(ApiError::bad_request(text));
     }
@@ -93,7 +93,7 @@ async fn create(
 }
 
 /// Why a volume will not get the backups or standbys that its labels ask for.
-fn why_unprotected(app: &App, name: &str, labels: &Labels, (driver, options): (&str, &Labels)) -> Option<String> {
+fn why_unprotected(app: &App, name: &str, labels: &Labels, driver: &str, options: &Labels) -> Option<String> {
     if let Some(mistake) = labels.keys().find_map(|key| mistakes::of_plain_volume(name, key)) {
         return Some(mistake);
     }
@@ -116,7 +116,7 @@ pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> 
         for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Volume) {
             // One that does not exist yet gets the labels of its mount, which have their own warnings.
             let Ok(volume) = app.engine().volume(&mount.source).await else { continue };
-            warnings.extend(why_unprotected(app, &volume.name, &volume.labels, (&volume.driver, &volume.options)));
+            warnings.extend(why_unprotected(app, &volume.name, &volume.labels, &volume.driver, &volume.options));
         }
     }
     warnings
@@ -125,7 +125,7 @@ pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> 
 /// Refuses a container that would get an empty volume in place of a stack's. Returns warnings about other copies.
 pub(super) async fn check_owners(app: &App, spec: &ContainerSpec) -> Result<Vec<String>, ApiError> {
     let mut warnings = Vec::new();
-    let names = Vec::from_iter(spec.mounts.iter().filter_map(|mount| mount.local_volume()).map(str::to_owned));
+    let names: Vec<_> = spec.mounts.iter().filter_map(|mount| mount.local_volume()).map(str::to_owned).collect();
     let Some(owners) = app.backend.other_owners(names.clone()).await else {
         for name in names {
             if app.engine().volume(&name).await.is_err() {
@@ -152,7 +152,8 @@ pub(super) async fn beside_backups(app: &App, spec: &ContainerSpec) -> Vec<Strin
     if control.state().cluster().is_none_or(|cluster| cluster.backup_targets.is_empty()) {
         return Vec::new();
     }
-    let (now, mut names) = ((app.local.clock)(), Vec::new());
+    let now = (app.local.clock)();
+    let mut names = Vec::new();
     for mount in &spec.mounts {
         let Some(name) = mount.local_volume().filter(|name| !is_anonymous(name)) else { continue };
         let found = app.engine().volume(name).await.ok();

@@ -57,6 +57,7 @@ type Structs = BTreeMap<String, ItemStruct>;
 #[test]
 fn the_manual_lists_the_routes_and_fields_that_exist() {
     let mut sources = read(&Path::new(HERE).join("src/routes"));
+    sources.extend(read(&Path::new(HERE).join("src/skep")));
     let others = other_crates();
     sources.extend(others.iter().filter(|(text, _)| !own_paths(text).is_empty()).cloned());
     let types = structs(&read(&Path::new(HERE).join("../docker-json/src/types")));
@@ -90,7 +91,9 @@ fn other_crates() -> Vec<(String, syn::File)> {
     let apis = std::fs::read_dir(Path::new(HERE).join("..")).unwrap().map(|entry| entry.unwrap().path());
     let mut crates: Vec<_> = apis.filter(|path| !path.ends_with("docker")).collect();
     crates.sort();
-    crates.extend(["../../api/observe", "../../api/stack", "../../daemon"].map(|path| Path::new(HERE).join(path)));
+    crates.extend(
+        ["../../manager/observe", "../../manager/stacks", "../../daemon"].map(|path| Path::new(HERE).join(path)),
+    );
     crates.iter().map(|path| path.join("src")).filter(|path| path.is_dir()).flat_map(|path| read(&path)).collect()
 }
 

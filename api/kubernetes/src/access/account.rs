@@ -1,8 +1,9 @@
 //! Access to one namespace: a service account with a binding there.
 
 use serde_json::{Value, json};
-use skep_backend::stacks::Draft;
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_core::stacks::Draft;
+use skep_proto::ControlError;
 use skep_proto::model::kube::pod_security::Policy;
 use skep_proto::model::kube::token::{Claims, ISSUER, user};
 use skep_proto::model::role::Role;
@@ -17,11 +18,13 @@ use crate::view::{World, meta};
 /// Returns the token, and a warning.
 pub async fn create(
     control: &dyn ControlPlane,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
     role: Role,
     expires: Timestamp,
 ) -> Result<(String, Option<String>), ControlError> {
-    let (world, invalid) = (World(control.current_state().await?), |text| Err(ControlError::InvalidArgument(text)));
+    let world = World(control.current_state().await?);
+    let invalid = |text| Err(ControlError::InvalidArgument(text));
     let (cluster_role, aud) = match role {
         Role::Admin => ("admin", vec![ISSUER.into()]),
         Role::Viewer => ("view", vec![ISSUER.into(), token::OF_VIEWER.into()]),
@@ -43,7 +46,8 @@ pub async fn create(
         "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
         "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": cluster_role}});
     put("RoleBinding", binding).await?;
-    let (iat, exp) = (world.0.now().0 / 1000, expires.0 / 1000);
+    let iat = world.0.now().0 / 1000;
+    let exp = expires.0 / 1000;
     let claims = Claims { iss: ISSUER.into(), sub: user(namespace, name), aud, iat, exp, jti: uid };
     let level = world.document(known("Namespace"), "", namespace).map(|record| Policy::of_document(&record).enforce);
     let is_open = role == Role::Admin && level.is_none_or(|level| level == Policy::of_labels(&Labels::new()).enforce);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
 
@@ -26,7 +26,8 @@ pub struct Deletion {
 impl Deletion {
     /// `None` if the object is terminating already, and nothing changes.
     pub fn step(self, world: &World, document: &Document) -> Option<Step> {
-        let (before, kind) = (Metadata::of(document), kinds::of(document).map_or("", |kind| kind.kind));
+        let before = Metadata::of(document);
+        let kind = kinds::of(document).map_or("", |kind| kind.kind);
         let mut finalizers = before.finalizers.clone();
         if let Some(propagation) = self.propagation {
             let wanted = match propagation {
@@ -48,7 +49,8 @@ impl Deletion {
         if before.is_terminating() && finalizers == before.finalizers {
             return None;
         }
-        let grace = || meta::stored(document)["spec"]["terminationGracePeriodSeconds"].as_u64().filter(|_| !is_forced);
+        let grace =
+            || if is_forced { None } else { meta::stored(document)["spec"]["terminationGracePeriodSeconds"].as_u64() };
         changed(document, |metadata| {
             metadata["finalizers"] = json!(finalizers);
             if !before.is_terminating() {

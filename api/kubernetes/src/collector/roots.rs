@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_manifest::kube::ROOTS_CONFIG_MAP as NAME;
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
@@ -24,14 +24,14 @@ pub fn is_own(object: &Value) -> bool {
 }
 
 pub fn plan(world: &World, plan: &mut Plan) {
-    if !access::is_on(&*world.0) {
+    if !access::is_on(&world.0) {
         return;
     }
     let Some(cluster) = world.0.cluster() else { return };
     let data = json!({"ca.crt": cluster.trusted_roots()});
     let records = world.documents(known("Namespace"), None);
     let active = records.iter().filter(|record| !Metadata::of(record).is_terminating()).map(|record| record.name());
-    for namespace in BTreeSet::from_iter(active.chain(ALWAYS)) {
+    for namespace in active.chain(ALWAYS).collect::<BTreeSet<_>>() {
         let stored = world.document(known("ConfigMap"), namespace, NAME);
         let new = || {
             json!({"apiVersion": "v1", "kind": "ConfigMap",

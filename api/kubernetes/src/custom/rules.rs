@@ -72,18 +72,29 @@ pub fn check(schema: &Schema, object: &Value, old: Option<&Value>, causes: &mut 
     warnings
 }
 
-/// The errors of the rules of one schema, each with its position and field.
-pub fn compile(rules: &[Rule]) -> Vec<(usize, &'static str, String)> {
+pub struct RuleError {
+    /// The position of the rule.
+    pub at: usize,
+    pub field: &'static str,
+    pub error: String,
+}
+
+/// The errors of the rules of one schema.
+pub fn compile(rules: &[Rule]) -> Vec<RuleError> {
     let errors = || {
         let of_rule = |(at, rule): (usize, &Rule)| {
             let message =
-                (!rule.message_expression.is_empty()).then(|| program(&rule.message_expression).err()).flatten();
+                if rule.message_expression.is_empty() { None } else { program(&rule.message_expression).err() };
             [("rule", rule.program().err().cloned()), ("messageExpression", message)]
-                .map(|(field, error)| Some((at, field, error?)))
+                .map(|(field, error)| Some(RuleError { at, field, error: error? }))
         };
         rules.iter().enumerate().flat_map(of_rule).flatten().collect()
     };
-    if rules.is_empty() { Vec::new() } else { on_large_stack(errors).unwrap_or_else(|error| vec![(0, "rule", error)]) }
+    if rules.is_empty() {
+        Vec::new()
+    } else {
+        on_large_stack(errors).unwrap_or_else(|error| vec![RuleError { at: 0, field: "rule", error }])
+    }
 }
 
 /// Whether one of a webhook's `matchConditions` can be evaluated.
@@ -121,7 +132,8 @@ pub fn conditions_hold(texts: &[&str], request: &Value) -> Result<bool, String> 
 
 /// Counts a step with each call, and returns whether the budget is spent.
 fn budget() -> impl Fn() -> bool + Send + Sync {
-    let (steps, deadline) = (AtomicU64::new(0), Deadline::after(MAX_TIME));
+    let steps = AtomicU64::new(0);
+    let deadline = Deadline::after(MAX_TIME);
     move || steps.fetch_add(1, Ordering::Relaxed) > MAX_STEPS || deadline.is_interrupted()
 }
 
@@ -204,12 +216,12 @@ impl Run<'_> {
         }
         let mut scope = self.context.new_inner_scope();
         scope.add_variable_from_value("self", values::of(Some(schema), value));
-        match old.filter(|_| is_transition).map(|old| values::of(Some(schema), old)) {
-            old if rule.optional_old_self => {
-                let optional = old.map_or_else(OptionalValue::none, OptionalValue::of);
-                scope.add_variable_from_value("oldSelf", cel::Value::Opaque(Arc::new(optional)));
-            }
-            old => old.into_iter().for_each(|old| scope.add_variable_from_value("oldSelf", old)),
+        let old_self = if is_transition { old.map(|old| values::of(Some(schema), old)) } else { None };
+        if rule.optional_old_self {
+            let optional = old_self.map_or_else(OptionalValue::none, OptionalValue::of);
+            scope.add_variable_from_value("oldSelf", cel::Value::Opaque(Arc::new(optional)));
+        } else if let Some(old_self) = old_self {
+            scope.add_variable_from_value("oldSelf", old_self);
         }
         let why = match program.execute(&scope) {
             Ok(cel::Value::Bool(true)) => return Some(()),

@@ -50,7 +50,7 @@ impl Walk<'_> {
         for (field, text) in shape_problems(schema, written).into_iter().chain(list_problems(schema)) {
             self.causes.add(format_args!("{path}.{field}"), text);
         }
-        for (at, field, error) in rules::compile(&schema.rules) {
+        for rules::RuleError { at, field, error } in rules::compile(&schema.rules) {
             self.causes.add(
                 format_args!("{path}.x-kubernetes-validations[{at}].{field}"),
                 format_args!("Invalid value: {error}"),
@@ -62,7 +62,9 @@ impl Walk<'_> {
             self.node(inner, &written["properties"][name], &format!("{path}.properties[{name}]"));
         }
         for (key, inner) in [("items", &schema.items), ("additionalProperties", &schema.values)] {
-            if let Some(inner) = inner.as_ref().filter(|_| written[key].is_object()) {
+            if let Some(inner) = inner.as_ref()
+                && written[key].is_object()
+            {
                 self.node(inner, &written[key], &format!("{path}.{key}"));
             }
         }
@@ -87,7 +89,8 @@ impl Walk<'_> {
 
     fn default(&mut self, schema: &Schema, path: &str) {
         let Some(mut default) = schema.default.clone() else { return };
-        let (name, mut findings) = (format!("{path}.default"), Findings::default());
+        let name = format!("{path}.default");
+        let mut findings = Findings::default();
         let path = Path::Field(&Path::Root, &name);
         schema.prune(&mut default, &path, Empty::Kept, &mut findings);
         if !findings.unknown.is_empty() {

@@ -103,12 +103,13 @@ impl Merge {
         wanted: Option<&[Value]>,
     ) -> Result<(), Refusal> {
         let replaces = |item: &Value| self.directive(item, "$patch") == "replace";
-        let keys = layout.keys(self.rules).filter(|_| !items.iter().any(replaces));
+        let keys = if items.iter().any(replaces) { None } else { layout.keys(self.rules) };
         let (Some(keys), Value::Array(list)) = (keys, &mut *old) else {
             *old = items.iter().filter(|item| self.directive(item, "$patch").is_null()).cloned().collect();
             return Ok(());
         };
-        let (known, mut places) = (list.len(), HashMap::<String, VecDeque<usize>>::new());
+        let known = list.len();
+        let mut places = HashMap::<String, VecDeque<usize>>::new();
         for (at, identity) in self.identities(layout, keys, list)?.into_iter().enumerate() {
             places.entry(identity).or_default().push_back(at);
         }

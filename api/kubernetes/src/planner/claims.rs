@@ -1,7 +1,7 @@
 //! Stores the claims of the members of StatefulSets, and the generation of every claim's volume.
 
 use serde_json::Value;
-use skep_backend::stacks::{Draft, Step};
+use skep_core::stacks::{Draft, Step};
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
 
@@ -34,6 +34,7 @@ fn missing(inputs: &Inputs<'_>, mut claim: Value) -> Option<Draft> {
         return None;
     }
     claim["metadata"].as_object_mut()?.retain(|key, _| ["name", "namespace", "labels"].contains(&key.as_str()));
-    (claim["apiVersion"], claim["kind"]) = (kind.api_version().into(), kind.kind.into());
+    claim["apiVersion"] = kind.api_version().into();
+    claim["kind"] = kind.kind.into();
     Some(Draft::new(None, path, SecretData(claim.to_string().into())))
 }

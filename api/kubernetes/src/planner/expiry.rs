@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use skep_backend::stacks::Step;
+use skep_core::stacks::Step;
 use skep_proto::model::{Document, TaskState, Timestamp};
 
 use super::inputs::Inputs;
@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The removals that are due, and when to look again.
 pub fn due(inputs: &Inputs<'_>, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
-    let (mut steps, mut later) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut later = Vec::new();
     for (document, manifest) in &inputs.manifests {
         match end(inputs, document, manifest, now) {
             Some(at) if at <= now => steps.push(Step::RemoveDocument(document.id, document.meta.version)),
@@ -31,7 +32,10 @@ fn end(inputs: &Inputs<'_>, document: &Document, manifest: &Manifest, now: Times
         let runs = host.is_some_and(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
         return Some(if runs { now.after(INTERVAL) } else { now });
     }
-    let seconds = manifest.controls.ttl_seconds_after_finished.filter(|_| manifest.is("Job"))?;
+    let seconds = manifest.controls.ttl_seconds_after_finished?;
+    if !manifest.is("Job") {
+        return None;
+    }
     let job = inputs.world.workload(known("Job"), inputs.namespace, document.name())?;
     let ended = job["status"]["conditions"][0]["lastTransitionTime"].as_str();
     let ended = ended.and_then(|time| u64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok());

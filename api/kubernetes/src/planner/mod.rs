@@ -32,9 +32,6 @@ use std::time::Duration;
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
-use skep_backend::ControlError;
-use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
-use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::stack::points::Points;
@@ -46,7 +43,10 @@ pub use inputs::{HELM_RELEASE, Inputs, read_shared};
 pub use plan::plan;
 pub use problems::{AwaitedData, awaited_data};
 pub use revisions::missing as missing_revision;
-pub use skep_backend::stacks::Step;
+pub use skep_core::stacks::Step;
+use skep_core::stacks::{Action, Failure, StackPlan, StackPlanner};
+use skep_core::view::View;
+use skep_proto::ControlError;
 
 use crate::metadata::Metadata;
 use crate::view::World;
@@ -56,7 +56,7 @@ use crate::view::origin::Origin;
 pub struct Manifests;
 
 impl StackPlanner for Manifests {
-    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
         fingerprints(&World(Arc::clone(state)))
     }
 
@@ -65,10 +65,11 @@ impl StackPlanner for Manifests {
         Duration::from_millis(150)
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, namespace: &str, now: Timestamp) -> StackPlan {
+    fn plan(&self, state: &Arc<View>, namespace: &str, now: Timestamp) -> StackPlan {
         let world = World(Arc::clone(state));
         let inputs = Inputs::of(&world, namespace);
-        let (plan::Plan { mut steps, waiting }, (expired, recheck_at)) = (plan(&inputs), expiry::due(&inputs, now));
+        let plan::Plan { mut steps, waiting } = plan(&inputs);
+        let (expired, recheck_at) = expiry::due(&inputs, now);
         if inputs.unreadable.is_none() {
             steps.extend(expired);
         }
@@ -77,16 +78,11 @@ impl StackPlanner for Manifests {
     }
 
     /// Stores refusals for their workloads, so that `kubectl describe` shows them on every manager.
-    fn report(
-        &self,
-        state: &Arc<dyn ClusterState>,
-        namespace: &str,
-        failures: &[Failure],
-        _: Timestamp,
-    ) -> Vec<Action> {
+    fn report(&self, state: &Arc<View>, namespace: &str, failures: &[Failure], _: Timestamp) -> Vec<Action> {
         // After these, a concurrent write has won, and the next plan covers the remainder.
         let lasts = |f: &&Failure| !matches!(f.error, ControlError::NotFound { .. } | ControlError::NameConflict(_));
-        let (world, mut actions) = (World(Arc::clone(state)), Vec::new());
+        let world = World(Arc::clone(state));
+        let mut actions = Vec::new();
         for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload() || kind.kind == "Service") {
             for document in world.documents(kind, Some(namespace)) {
                 let Some(failure) = failures.iter().filter(lasts).find(|f| f.concerns(document.id)) else { continue };
@@ -153,7 +149,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
             add(record.name(), 0, world.contents(record.name()).len() as u64);
         }
     }
-    for (namespace, task, labels) in network::relabelled(world, None) {
+    for network::RelabelledPod { namespace, task, labels } in network::relabelled(world, None) {
         add(&namespace, task.id.0, digest(&labels));
     }
     for (namespace, fingerprint) in stack::fingerprints(world) {
@@ -168,7 +164,8 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     for record in world.0.documents(&Kind::Claim.prefix()) {
         add(record.namespace(), record.id.0, record.meta.version.0);
     }
-    let (services, owned) = (world.0.services(), owned_objects(world));
+    let services = world.0.services();
+    let owned = owned_objects(world);
     let is_planned = |service: &Arc<Service>| service.spec.annotations.labels.contains_key(DOCUMENT_LABEL);
     if planned.is_empty() && owned.is_empty() && !services.iter().any(is_planned) {
         return BTreeMap::new();
@@ -186,7 +183,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let classes = world.documents(crate::kinds::known("StorageClass"), None);
     let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
-    let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
+    let volumes: Vec<_> = volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)).collect();
     let shared = (world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
     let routes = (known::digest_of_routes(world), world.ingress_classes());
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
@@ -214,8 +211,8 @@ fn digest_without_status(document: &Document) -> u64 {
 /// The objects that the planner created for services, with their namespaces: the last service to use one may be gone.
 fn owned_objects(world: &World) -> Vec<(String, u128)> {
     let of = |annotations: &Annotations, label: &str, id: u128| {
-        let stack = annotations.labels.get(STACK_LABEL).filter(|_| annotations.labels.contains_key(label))?;
-        Some((stack.clone(), id))
+        let stack = annotations.labels.get(STACK_LABEL)?;
+        annotations.labels.contains_key(label).then(|| (stack.clone(), id))
     };
     let state = &world.0;
     let networks = state.networks().into_iter().filter_map(|n| of(&n.spec.annotations, NETWORK_LABEL, n.id.0));

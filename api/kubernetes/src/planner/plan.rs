@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::release::StoredRelease;
-use skep_backend::stacks::Step;
+use skep_core::release::StoredRelease;
+use skep_core::stacks::Step;
 use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::labels::{APPLIED_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL};
@@ -263,7 +263,7 @@ impl Plan {
             self.steps.extend(files::unused(inputs, is_of_stack));
             let releases = inputs.world.0.documents(&Kind::Release.prefix()).into_iter();
             let releases = releases.filter(|one| crate::view::meta::dns_label(one.namespace()) == inputs.namespace);
-            let releases = releases.filter_map(|document| StoredRelease::read(&*inputs.world.0, document).ok());
+            let releases = releases.filter_map(|document| StoredRelease::read(&inputs.world.0, document).ok());
             self.steps.extend(releases.filter(|one| one.release.specs.is_some()).map(|one| one.without_specs()));
             self.steps.extend(unused_networks(inputs, is_of_stack));
         }
@@ -280,7 +280,8 @@ impl Plan {
 /// Updates the part of the order that [`Applied`] does not cover. A paused rollout gets no pace until its manifest
 /// changes, because a pace would resume it and replace pods.
 fn follow_order(present: &Service, wanted: &ServiceSpec) -> Option<Step> {
-    let (known, wanted_order) = (Order::of(&present.spec), wanted.order?);
+    let known = Order::of(&present.spec);
+    let wanted_order = wanted.order?;
     let is_paused = present
         .update_status
         .as_ref()

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_backend::stacks::{Draft, Step};
-use skep_backend::state::ClusterState;
+use skep_core::stacks::{Draft, Step};
+use skep_core::view::View;
 use skep_manifest::ProblemKind;
 use skep_manifest::kube::objects::{Finding, Read};
 use skep_proto::model::Document;
@@ -22,7 +22,7 @@ impl Plan {
     pub(super) fn problems(&mut self, inputs: &Inputs<'_>, read: &Read) -> BTreeSet<usize> {
         let problems = by_object(read.problems.iter());
         let awaited = awaited_by_object(read);
-        let mut at_fault = BTreeSet::from_iter(problems.keys().copied());
+        let mut at_fault: BTreeSet<_> = problems.keys().copied().collect();
         for (position, (document, manifest)) in inputs.manifests.iter().enumerate() {
             let own = problems.get(&position);
             if manifest.is("HorizontalPodAutoscaler") {
@@ -32,7 +32,7 @@ impl Plan {
                 Some(messages) if is_held(inputs, document, manifest) => Some(messages),
                 Some(_) | None => None,
             };
-            let messages = Vec::from_iter(own.into_iter().chain(held).flatten().copied());
+            let messages: Vec<_> = own.into_iter().chain(held).flatten().copied().collect();
             if manifest.kind.is_workload() && !messages.is_empty() {
                 let generation = held.is_some().then(|| manifest.generation.unwrap_or(1));
                 self.steps.extend(record(inputs.world, manifest.kind.kind, document, &messages.join("; "), generation));
@@ -72,7 +72,7 @@ pub struct AwaitedData {
 }
 
 /// Reads all manifests of the namespace. Empty if one of them cannot be read.
-pub fn awaited_data(state: &Arc<dyn ClusterState>, namespace: &str) -> Vec<AwaitedData> {
+pub fn awaited_data(state: &Arc<View>, namespace: &str) -> Vec<AwaitedData> {
     let world = World(Arc::clone(state));
     let inputs = Inputs::of(&world, namespace);
     if inputs.unreadable.is_some() {

@@ -3,7 +3,7 @@ mod unreadable;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use skep_backend::release::{Field, as_configs, has_history};
+use skep_core::release::{Field, as_configs, has_history};
 use skep_proto::model::ServiceMode;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::stack::packed::Specs;
@@ -67,7 +67,8 @@ fn a_preferred_anti_affinity_is_stored_with_the_namespace_and_not_in_the_spec() 
     use skep_proto::model::kube::namespace::Namespace;
 
     let planned = |preferences: Value| {
-        let (mut cluster, mut object) = (Cluster::default(), deployment("web", 1, "x:1", None));
+        let mut cluster = Cluster::default();
+        let mut object = deployment("web", 1, "x:1", None);
         object["spec"]["template"]["spec"]["affinity"] =
             json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferences}});
         cluster.put(object);
@@ -88,7 +89,7 @@ fn a_preferred_anti_affinity_is_stored_with_the_namespace_and_not_in_the_spec() 
 
 #[test]
 fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
-    use skep_backend::stacks::{Draft, Step};
+    use skep_core::stacks::{Draft, Step};
     use skep_proto::model::secret::SecretData;
     use skep_proto::model::{Annotations, ConfigSpec, Document, NetworkSpec, SecretSpec};
 
@@ -96,7 +97,8 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     for stack in ["shop", "other"] {
         let labels = [(skep_manifest::stack::STACK_LABEL.to_owned(), stack.to_owned())].into();
         let named = Annotations { name: stack.to_owned(), labels };
-        let (data, templating) = (SecretData("x".into()), None);
+        let data = SecretData("x".into());
+        let templating = None;
         cluster.apply(Step::CreateSecret(SecretSpec { annotations: named.clone(), data, driver: None, templating }));
         cluster.apply(Step::CreateConfig(ConfigSpec {
             annotations: named.clone(),
@@ -104,7 +106,7 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
             templating: None,
         }));
         cluster.apply(Step::CreateNetwork(NetworkSpec { annotations: named, ..NetworkSpec::default() }));
-        let config = as_configs::for_new(stack.as_bytes(), &*cluster.world().0);
+        let config = as_configs::for_new(stack.as_bytes(), &cluster.world().0);
         let specs = Some(Specs { packed: Field::Specs.pack(stack, 1, b"x").0, config });
         cluster.apply(Step::Put(Draft::create(stack, "1", &Release { specs, ..Release::default() })));
     }
@@ -119,7 +121,7 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     left.extend(state.configs().iter().map(|found| found.spec.annotations.name.clone()));
     left.extend(state.networks().iter().map(|found| found.spec.annotations.name.clone()));
     assert_eq!(left, ["other"; 3]);
-    assert_eq!(["shop", "other"].map(|stack| has_history(&*state, stack)), [false, true]);
+    assert_eq!(["shop", "other"].map(|stack| has_history(&state, stack)), [false, true]);
     assert_eq!(state.documents(""), state.documents(&Kind::Release.prefix()));
 }
 
@@ -190,7 +192,8 @@ fn a_restarted_pod_keeps_its_name_and_says_how_its_containers_ended() {
 /// `kubectl rollout status` ends when as many pods are updated and ready as there are replicas.
 #[test]
 fn a_member_whose_replacement_is_prepared_is_one_pod_that_is_not_ready() {
-    let (mut cluster, mut set) = (Cluster::default(), workload("StatefulSet", "store"));
+    let mut cluster = Cluster::default();
+    let mut set = workload("StatefulSet", "store");
     cluster.put(set.clone());
     cluster.settle();
     cluster.core.agents_run = false;

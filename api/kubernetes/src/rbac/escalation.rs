@@ -23,15 +23,18 @@ pub fn check(
     world: &World,
     account: &Account,
     kind: &Kind,
-    (live, object): (Option<&Value>, &Value),
+    live: Option<&Value>,
+    object: &Value,
 ) -> Result<(), Refusal> {
-    let (name, namespace) = (text(&object["metadata"]["name"]), text(&object["metadata"]["namespace"]));
+    let name = text(&object["metadata"]["name"]);
+    let namespace = text(&object["metadata"]["namespace"]);
     let forbidden = |why: String| {
         Err(Refusal::forbidden(format!("{} {name:?} is forbidden: user {:?} {why}", kind.resource(), account.user())))
     };
-    let (before, after) = (live.map(reserved).unwrap_or_default(), reserved(object));
+    let before = live.map(reserved).unwrap_or_default();
+    let after = reserved(object);
     let everything = Access { verb: "*", group: "*", resource: "*", ..Access::default() };
-    if let Some((_, key, _)) = after.difference(&before).next()
+    if let Some(Reserved { key, .. }) = after.difference(&before).next()
         && !account.may(world, &everything)
     {
         return forbidden(format!(
@@ -90,9 +93,18 @@ fn covers(held: &[Rule], granted: &[Rule]) -> bool {
         && granted.iter().all(|rule| rule.verbs.iter().all(|verb| is_held(rule, verb)))
 }
 
-/// The reserved labels, annotations and parameters at all levels of an object, each with the path of its mapping.
-fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
-    let (mut found, mut left) = (BTreeSet::new(), vec![(String::new(), object)]);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Reserved<'a> {
+    /// The path of its mapping.
+    path: String,
+    key: &'a str,
+    value: &'a str,
+}
+
+/// The reserved labels, annotations and parameters at all levels of an object.
+fn reserved(object: &Value) -> BTreeSet<Reserved<'_>> {
+    let mut found = BTreeSet::new();
+    let mut left = vec![(String::new(), object)];
     while let Some((path, value)) = left.pop() {
         let is_of_keys = ["/labels", "/annotations", "/parameters"].iter().any(|end| path.ends_with(end));
         for (key, inner) in value.as_object().into_iter().flatten() {
@@ -100,7 +112,7 @@ fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
             let is_for_proxy = path.ends_with("/labels") && key.starts_with("traefik.") && !key.contains('/');
             if is_for_proxy || (is_of_keys && key != ENFORCED && RESERVED.iter().any(|prefix| key.starts_with(prefix)))
             {
-                found.insert((path.clone(), key.as_str(), text(inner)));
+                found.insert(Reserved { path: path.clone(), key, value: text(inner) });
             } else if !is_of_keys && (inner.is_object() || inner.is_array()) {
                 left.push((format!("{path}/{key}"), inner));
             }
@@ -120,6 +132,6 @@ mod tests {
     fn the_labels_of_traefik_for_docker_are_reserved_and_those_for_kubernetes_are_not() {
         let labels = json!({"app": "web", "traefik.enable": "true", "traefik.io/name": "a"});
         let object = json!({"spec": {"template": {"metadata": {"labels": labels}}}});
-        assert_eq!(Vec::from_iter(reserved(&object).into_iter().map(|(_, key, _)| key)), ["traefik.enable"]);
+        assert_eq!(reserved(&object).into_iter().map(|found| found.key).collect::<Vec<_>>(), ["traefik.enable"]);
     }
 }

@@ -9,7 +9,7 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skep_backend::state::ClusterState;
+use skep_core::view::View;
 use skep_proto::model::TaskId;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::token;
@@ -80,7 +80,7 @@ impl Rule {
 
 impl Account {
     /// `None` once the task has ended, or while its account does not exist.
-    pub fn of_task(state: &dyn ClusterState, task: TaskId) -> Option<Self> {
+    pub fn of_task(state: &View, task: TaskId) -> Option<Self> {
         let task = state.task(task).filter(|task| !task.status.state.is_terminal())?;
         let PodDetails { namespace, account, .. } = PodDetails::of_task(&task.spec)?;
         let exists =
@@ -132,7 +132,8 @@ impl Account {
         let would =
             |binding: &Value| rules_of(world, binding).is_some_and(|all| all.iter().any(|rule| rule.allows(access)));
         let advice = self.bindings(world, namespace).find(would).map(|binding| {
-            let (kind, name) = (text(&binding["kind"]), text(&binding["metadata"]["name"]));
+            let kind = text(&binding["kind"]);
+let name = text(&binding["metadata"]["name"]);
             format!(": an earlier release stored the {kind} {name}, which has no effect until it is annotated with {ENFORCED}=true")
         });
         Err(Refusal::forbidden(format!(
@@ -145,7 +146,8 @@ impl Account {
     fn bindings(&self, world: &World, namespace: &str) -> impl Iterator<Item = Value> {
         let local = (!namespace.is_empty()).then(|| world.documents(known("RoleBinding"), Some(namespace)));
         let all = world.documents(known("ClusterRoleBinding"), None).into_iter().chain(local.into_iter().flatten());
-        let (user, groups) = (self.user(), self.groups());
+        let user = self.user();
+        let groups = self.groups();
         all.map(|document| meta::content(&document)).filter(move |binding| {
             binding["subjects"].as_array().into_iter().flatten().any(|subject| {
                 let name = text(&subject["name"]);

@@ -29,7 +29,8 @@ pub fn decode(body: &[u8]) -> Result<Value, String> {
         Some((_, Wire::Bytes(bytes))) => *bytes,
         _ => &[],
     };
-    let (version, kind) = (text(bytes(1), 1), text(bytes(1), 2));
+    let version = text(bytes(1), 1);
+    let kind = text(bytes(1), 2);
     // Every group has the same one.
     let name = if kind == "DeleteOptions" { "meta.DeleteOptions".to_owned() } else { format!("{version}.{kind}") };
     let mut left = MAX_VALUES;
@@ -149,7 +150,10 @@ fn value(shape: &Shape, wire: &Wire<'_>, depth: usize, left: &mut usize) -> Opti
 }
 
 fn read(name: &str, bytes: &[u8], depth: usize, left: &mut usize) -> Option<Value> {
-    let known = message(name).filter(|_| depth < MAX_DEPTH)?;
+    if depth >= MAX_DEPTH {
+        return None;
+    }
+    let known = message(name)?;
     let mut object = Map::new();
     for (number, wire) in fields(bytes)? {
         let Some((name, shape)) = known.numbers.get(&number) else { continue };

@@ -94,7 +94,7 @@ impl Causes {
     }
 
     pub fn unsupported(&mut self, path: impl Display, value: &Value, supported: impl Iterator<Item = Value>) {
-        let supported = Vec::from_iter(supported.map(|one| one.to_string())).join(", ");
+        let supported = supported.map(|one| one.to_string()).collect::<Vec<_>>().join(", ");
         self.add(path, format_args!("Unsupported value: {}: supported values: {supported}", brief(value)));
     }
 }
@@ -164,7 +164,11 @@ impl Rule {
                     causes.add(path, format_args!("Too long: may not be more than {MAX_ANNOTATIONS} bytes; for a large object use kubectl apply --server-side"));
                 }
             }
-            _ => self.problem(value).into_iter().for_each(|why| causes.invalid(path, value, why)),
+            _ => {
+                if let Some(why) = self.problem(value) {
+                    causes.invalid(path, value, why);
+                }
+            }
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use skep_backend::BoxDuplex;
 use skep_backend::engine::Attached;
-use skep_backend::remote::Terminal;
-use skep_backend::{BoxDuplex, RemoteEngines};
+use skep_control::RemoteEngines;
+use skep_control::remote::Terminal;
 use skep_proto::model::engine::ExecConfig;
 use skep_proto::model::{ContainerId, NodeId};
 
@@ -35,7 +36,8 @@ impl Container {
             return Err(Refusal::bad("you must specify at least 1 command for the container"));
         }
         let ProcessOptions { is_tty: tty, streams } = options;
-        let (command, [attach_stdin, attach_stdout, attach_stderr]) = (command.to_vec(), streams);
+        let command = command.to_vec();
+        let [attach_stdin, attach_stdout, attach_stderr] = streams;
         let config = ExecConfig { command, tty, attach_stdin, attach_stdout, attach_stderr, ..ExecConfig::default() };
         let (id, attached) = self.remote.exec(self.node, self.id, config).await?;
         Ok(Process { container: self, terminal: Terminal::Exec(id), streams, attached })

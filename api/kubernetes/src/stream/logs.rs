@@ -37,7 +37,8 @@ impl Span {
                 status.last_run.map(|run| run.started_at)
             }
         };
-        Self { since: started_at.filter(|_| status.restarts > 0), until: None }
+        let since = if status.restarts > 0 { started_at } else { None };
+        Self { since, until: None }
     }
 
     /// The run that `lastState` shows; `None` if it was not in this task. A daemon that has restarted no longer knows
@@ -97,9 +98,16 @@ fn limited(chunks: Chunks, limit: usize) -> Chunks {
     chunks.scan(limit, cut).boxed()
 }
 
+#[derive(Default)]
+struct Tail {
+    kept: VecDeque<Bytes>,
+    lines: usize,
+    bytes: usize,
+}
+
 /// Of a text that ends. It keeps at most [`MAX_TAIL_BYTES`] in memory.
 fn last_lines(chunks: Chunks, count: usize) -> Chunks {
-    let keep = move |(mut kept, mut lines, mut bytes): (VecDeque<Bytes>, usize, usize), chunk: Bytes| {
+    let keep = move |Tail { mut kept, mut lines, mut bytes }, chunk: Bytes| {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             lines += usize::from(kept.back().is_none_or(|last| last.ends_with(b"\n")));
             bytes += part.len();
@@ -111,10 +119,10 @@ fn last_lines(chunks: Chunks, count: usize) -> Chunks {
                 bytes -= first.len();
             }
         }
-        std::future::ready(Ok((kept, lines, bytes)))
+        std::future::ready(Ok(Tail { kept, lines, bytes }))
     };
-    let kept = stream::once(chunks.try_fold(Default::default(), keep));
-    kept.map_ok(|(kept, ..)| stream::iter(kept).map(Ok)).try_flatten().boxed()
+    let kept = stream::once(chunks.try_fold(Tail::default(), keep));
+    kept.map_ok(|tail| stream::iter(tail.kept).map(Ok)).try_flatten().boxed()
 }
 
 #[cfg(test)]
@@ -125,7 +133,8 @@ mod tests {
 
     #[test]
     fn the_previous_log_is_that_of_the_last_state() {
-        let (started_at, finished_at) = (Timestamp(10_000), Timestamp(30_000));
+        let started_at = Timestamp(10_000);
+        let finished_at = Timestamp(30_000);
         let last_run = Some(ContainerRun { exit_code: 3, is_out_of_memory: false, started_at, finished_at });
         let running = PodContainerState::Running { started_at: Timestamp(40_000) };
         let spans = |state, restarts, last_run| {

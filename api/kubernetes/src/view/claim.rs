@@ -38,7 +38,7 @@ impl World {
         });
         let members = running.or_else(|| object["spec"]["replicas"].as_u64()).unwrap_or(0).min(most);
         let templates = object.pointer(TEMPLATES).and_then(Value::as_array).cloned().unwrap_or_default();
-        let claim = |(number, template, member): (usize, &Value, u64)| {
+        let claim = |number: usize, template: &Value, member: u64| {
             let name = format!("{}-{}-{member}", template["metadata"]["name"].as_str().unwrap_or_default(), set.name());
             let mut labels = object["spec"]["selector"]["matchLabels"].as_object().cloned().unwrap_or_default();
             labels.extend(template["metadata"]["labels"].as_object().cloned().unwrap_or_default());
@@ -47,8 +47,11 @@ impl World {
                 "resourceVersion": set.meta.version.0.to_string(), "creationTimestamp": time(set.meta.created_at)},
                 "spec": template["spec"]})
         };
-        let all = templates.iter().enumerate().flat_map(|(number, t)| (0..members).map(move |m| (number, t, m)));
-        all.map(claim).collect()
+        let mut claims = Vec::new();
+        for (number, template) in templates.iter().enumerate() {
+            claims.extend((0..members).map(|member| claim(number, template, member)));
+        }
+        claims
     }
 
     /// The StatefulSet whose present member has this claim.
@@ -73,7 +76,8 @@ impl World {
     /// The volume is made by the node that uses it first, so there is always one, unless it is unknown which.
     pub(super) fn bound(&self, mut claim: Value) -> Value {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
+        let namespace = text(&claim["metadata"]["namespace"]);
+        let name = text(&claim["metadata"]["name"]);
         if claim["spec"]["volumeName"]
             .as_str()
             .is_none_or(|volume| claim_generation(&namespace, &namespace, &name, volume).is_some())

@@ -8,7 +8,12 @@ use super::World;
 use super::meta::{dns_label, time, uid};
 
 /// The version of Kubernetes whose schemas are served.
-pub const VERSION: (&str, &str) = ("1", "36");
+pub const VERSION: KubernetesVersion = KubernetesVersion { major: "1", minor: "36" };
+
+pub struct KubernetesVersion {
+    pub major: &'static str,
+    pub minor: &'static str,
+}
 
 /// The node's host name.
 pub fn name(node: &Node) -> String {
@@ -48,7 +53,8 @@ pub fn is_own_label(key: &str) -> bool {
 fn show(node: &Node) -> Value {
     let description = &node.description;
     let all = json!(placement::labels(node));
-    let (is_ready, at) = (node.state == NodeState::Ready, time(node.meta.updated_at));
+    let is_ready = node.state == NodeState::Ready;
+    let at = time(node.meta.updated_at);
     let (reason, message) = if is_ready {
         ("KubeletReady", "the daemon has a session with the managers".to_owned())
     } else {
@@ -67,9 +73,9 @@ fn show(node: &Node) -> Value {
     let addresses = address.map(|address| json!({"type": "InternalIP", "address": address.to_string()}));
     let addresses = addresses.into_iter().chain([json!({"type": "Hostname", "address": name(node)})]);
     let mut spec = json!({});
-    let mut taints = Vec::from_iter(
-        placement::taints(node).map(|taint| json!({"key": taint.key, "value": taint.value, "effect": taint.effect})),
-    );
+    let mut taints: Vec<_> = placement::taints(node)
+        .map(|taint| json!({"key": taint.key, "value": taint.value, "effect": taint.effect}))
+        .collect();
     if node.spec.availability != Availability::Active {
         spec["unschedulable"] = json!(true);
         taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));
@@ -86,7 +92,7 @@ fn show(node: &Node) -> Value {
             "conditions": [condition("Ready", if is_ready { "True" } else { "Unknown" }, reason, &message)],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
             "nodeInfo": {"architecture": all["kubernetes.io/arch"], "operatingSystem": description.platform.os,
-                "kubeletVersion": format!("v{}.{}.0+skep-{}", VERSION.0, VERSION.1, description.engine_version),
+                "kubeletVersion": format!("v{}.{}.0+skep-{}", VERSION.major, VERSION.minor, description.engine_version),
                 "kubeProxyVersion": "", "containerRuntimeVersion": format!("skep://{}", description.engine_version),
                 "kernelVersion": "", "osImage": "", "machineID": "", "systemUUID": "", "bootID": ""},
         },

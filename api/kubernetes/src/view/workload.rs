@@ -59,8 +59,8 @@ impl World {
             let is_it = origin.is_of_docker()
                 && (origin.kind, origin.namespace.as_str(), origin.name.as_str()) == (kind.kind, namespace, name);
             is_it.then_some((service, origin))
-        });
-        found.filter(|_| self.document(kind, namespace, name).is_none())
+        })?;
+        self.document(kind, namespace, name).is_none().then_some(found)
     }
 
     pub fn workloads(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {
@@ -118,7 +118,8 @@ impl World {
         }
         if object["spec"]["strategy"]["type"] == "Recreate" && counts.updated < counts.live {
             // The new pods are prepared, but none starts before the old ones have ended.
-            (counts.live, counts.updated) = (counts.live - counts.updated, 0);
+            counts.live -= counts.updated;
+            counts.updated = 0;
         }
         let older =
             tasks.iter().filter(|task| task.desired <= TaskState::Running && task.spec_version != service.iteration());

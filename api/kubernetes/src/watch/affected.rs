@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skep_backend::state::{Changed, ObjectId};
+use skep_control::state::{Changed, ObjectId};
 use skep_proto::model::{Document, DocumentId, NodeId, ServiceId, TaskId};
 
 use crate::kinds::{self, Kind, known};
@@ -53,7 +53,7 @@ impl Affected {
         }
         if kind.kind == "Pod" {
             let host = |(namespace, name): &Key| Some((namespace.clone(), guest::host_name(name)?.to_owned()));
-            affected.keys.extend(Vec::from_iter(affected.keys.iter().filter_map(host)));
+            affected.keys.extend(affected.keys.iter().filter_map(host).collect::<Vec<_>>());
         }
         affected
     }
@@ -139,7 +139,8 @@ impl Affected {
     fn document(&mut self, kind: &Kind, id: DocumentId, worlds: Worlds<'_>) {
         let versions = worlds.map(|world| world.0.document_with(id));
         let Some(document) = versions.iter().flatten().next() else { return };
-        let (namespace, name) = (document.namespace().to_owned(), document.name().to_owned());
+        let namespace = document.namespace().to_owned();
+        let name = document.name().to_owned();
         if document.resource() == kind.stored_as() || (kind.kind == "Pod" && document.resource() == RECORDS) {
             self.keys.insert((namespace.clone(), name.clone()));
         }
@@ -149,7 +150,9 @@ impl Affected {
                 RECORDS => matches!(kind.kind, "Endpoints" | "EndpointSlice" | "PodDisruptionBudget"),
                 _ => kind.kind == "Event" && document.is_own(),
             };
-            self.namespaces.extend(is_read.then_some(namespace));
+            if is_read {
+                self.namespaces.insert(namespace);
+            }
             return;
         };
         let is_service = of.kind == "Service";
@@ -172,7 +175,7 @@ impl Affected {
             }
             // The Deployment shows the newest ReplicaSet's revision number, and the others have no replicas.
             "Deployment" | "ReplicaSet" if of.kind == "ReplicaSet" => {
-                if let Some((_, owner)) = revision::owner(&meta::content(document)) {
+                if let Some(revision::RevisionOwner { name: owner, .. }) = revision::owner(&meta::content(document)) {
                     let origin = Origin {
                         kind: "Deployment",
                         namespace,
@@ -190,8 +193,8 @@ impl Affected {
     /// Marks a workload's pods if the change to its document affects them.
     fn template(&mut self, versions: &[Option<std::sync::Arc<Document>>; 2], document: &Document, worlds: Worlds<'_>) {
         let object = meta::content(document);
-        let owner = revision::owner(&object).map(|(_, name)| name.to_owned());
-        let workload = revision::owner(&object).map(|(kind, _)| kind).or_else(|| object["kind"].as_str());
+        let owner = revision::owner(&object).map(|owner| owner.name.to_owned());
+        let workload = revision::owner(&object).map(|owner| owner.kind).or_else(|| object["kind"].as_str());
         let part = |document: &Option<std::sync::Arc<Document>>| {
             let object = meta::content(document.as_ref()?);
             let spec = &object["spec"];

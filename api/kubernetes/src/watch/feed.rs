@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use skep_backend::ControlPlane;
-use skep_backend::state::{Changed, ClusterState, Followed, ObjectId};
+use skep_control::ControlPlane;
+use skep_control::state::{Changed, Followed, ObjectId};
+use skep_core::view::View;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,8 +28,8 @@ const IDLE: Duration = Duration::from_secs(30);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The differences between two versions.
-pub struct Step {
-    pub state: Arc<dyn ClusterState>,
+pub struct FeedUpdate {
+    pub state: Arc<View>,
     pub entries: Vec<Entry>,
 }
 
@@ -37,8 +38,8 @@ pub struct Step {
 pub struct Feeds(Arc<Mutex<HashMap<String, Feed>>>);
 
 struct Feed {
-    steps: broadcast::Sender<Arc<Step>>,
-    latest: Arc<dyn ClusterState>,
+    steps: broadcast::Sender<Arc<FeedUpdate>>,
+    latest: Arc<View>,
     /// What changed with each version, oldest first, after the version `since`.
     recent: VecDeque<(u64, Arc<Changed>)>,
     since: u64,
@@ -46,8 +47,8 @@ struct Feed {
 
 /// A subscription to a feed: its current version and the following steps.
 pub struct Joined {
-    pub state: Arc<dyn ClusterState>,
-    pub steps: broadcast::Receiver<Arc<Step>>,
+    pub state: Arc<View>,
+    pub steps: broadcast::Receiver<Arc<FeedUpdate>>,
 }
 
 impl Feeds {
@@ -86,13 +87,7 @@ impl Feeds {
 
     /// Publishes a new version with its differences. `entries` is `None` if there was no watcher to compute them for. If one
     /// has joined since, nothing is published and the result is false: the caller must compute them.
-    fn publish(
-        &self,
-        kind: &Kind,
-        changed: &Arc<Changed>,
-        state: &Arc<dyn ClusterState>,
-        entries: Option<Vec<Entry>>,
-    ) -> bool {
+    fn publish(&self, kind: &Kind, changed: &Arc<Changed>, state: &Arc<View>, entries: Option<Vec<Entry>>) -> bool {
         let mut feeds = self.lock();
         let Some(feed) = feeds.get_mut(&name(kind)) else { return true };
         if entries.is_none() && feed.steps.receiver_count() > 0 {
@@ -107,7 +102,7 @@ impl Feeds {
         }
         if let Some(entries) = entries {
             // Fails without watchers.
-            let _ = feed.steps.send(Arc::new(Step { state: Arc::clone(state), entries }));
+            let _ = feed.steps.send(Arc::new(FeedUpdate { state: Arc::clone(state), entries }));
         }
         true
     }
@@ -131,7 +126,7 @@ fn name(kind: &Kind) -> String {
 }
 
 /// Whether the definition of a custom kind is gone or has another spec. Clients then watch again.
-fn is_outdated(kind: &Kind, changed: &Changed, state: &dyn ClusterState) -> bool {
+fn is_outdated(kind: &Kind, changed: &Changed, state: &View) -> bool {
     let Some(definition) = kind.custom().map(CustomKind::definition) else { return false };
     let is_touched =
         !matches!(changed, Changed::Some(objects) if !objects.contains(&ObjectId::Document(definition.id)));
@@ -158,8 +153,11 @@ async fn run(feeds: Feeds, kind: Kind, caller: Arc<dyn Caller>, Followed { mut s
             Ok(None) => break,
             Err(_) => continue,
         };
-        let (began, changed) = (Instant::now(), Arc::new(change.changed));
-        let (old, new, by) = (World(state), World(Arc::clone(&change.state)), Arc::clone(&changed));
+        let began = Instant::now();
+        let changed = Arc::new(change.changed);
+        let old = World(state);
+        let new = World(Arc::clone(&change.state));
+        let by = Arc::clone(&changed);
         state = change.state;
         if is_used || !feeds.publish(kind, &changed, &state, None) {
             // Only logged writes are converted. Otherwise the watchers list again, and get the webhook's error there.
@@ -173,7 +171,7 @@ async fn run(feeds: Feeds, kind: Kind, caller: Arc<dyn Caller>, Followed { mut s
             };
             feeds.publish(kind, &changed, &state, Some(entries));
         }
-        if is_outdated(kind, &changed, &*state) {
+        if is_outdated(kind, &changed, &state) {
             break;
         }
         // So that watchers never take more than half of one CPU. Changes gather meanwhile.
@@ -190,11 +188,14 @@ mod tests {
 
     #[test]
     fn a_watcher_that_joins_during_a_change_does_not_miss_it() {
-        let (kind, feeds, cluster) = (known("Pod"), Feeds::default(), Cluster::default());
+        let kind = known("Pod");
+        let feeds = Feeds::default();
+        let cluster = Cluster::default();
         let latest = cluster.world().0;
         let feed = Feed { steps: broadcast::Sender::new(QUEUE), latest, recent: VecDeque::new(), since: 0 };
         feeds.lock().insert(name(kind), feed);
-        let (changed, state) = (Arc::new(Changed::All), cluster.world().0);
+        let changed = Arc::new(Changed::All);
+        let state = cluster.world().0;
         assert!(feeds.publish(kind, &changed, &state, None), "nobody watches");
         let mut steps = feeds.lock()[&name(kind)].steps.subscribe();
         assert!(!feeds.publish(kind, &changed, &state, None), "the differences are needed");

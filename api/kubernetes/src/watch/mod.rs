@@ -26,8 +26,6 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::{HeaderValue, Response, header};
 use serde_json::json;
-use skep_backend::ControlPlane;
-use skep_backend::state::ClusterState;
 use skep_proto::model::{Clock, Document};
 
 use tokio::sync::broadcast::error::RecvError;
@@ -39,14 +37,16 @@ pub use history::History;
 use crate::kinds::Kind;
 use crate::options::WatchOptions;
 use crate::refusal::Refusal;
-use crate::request::{Form, Target};
+use crate::request::{Form, RequestTarget};
 use crate::selector::Selector;
 use crate::table;
 use crate::view::meta::version_of;
 use crate::view::{Key, LEASES, World};
 use crate::webhook::{Caller, conversion};
 use delta::{Entry, Object};
-use feed::{Joined, Step};
+use feed::{FeedUpdate, Joined};
+use skep_control::ControlPlane;
+use skep_core::view::View;
 
 /// Interval between bookmarks, which keep an idle watcher from falling behind.
 const BOOKMARK: Duration = Duration::from_secs(30);
@@ -82,11 +82,13 @@ struct Watcher {
 pub async fn watch(
     control: &dyn ControlPlane,
     shared: Shared,
-    target: &Target,
+    target: &RequestTarget,
     WatchOptions { mut selector, from, initial_events, bookmarks, seconds }: WatchOptions,
     form: Form,
 ) -> Result<Response<Body>, Refusal> {
-    target.name.iter().for_each(|name| selector.only(name));
+    if let Some(name) = &target.name {
+        selector.only(name);
+    }
     let watcher =
         Watcher { kind: target.kind.clone(), namespace: target.namespace.clone(), selector, form, bookmarks, shared };
     let Joined { mut state, mut steps } = watcher.shared.feeds.join(&target.kind, control, &watcher.shared.caller);
@@ -125,8 +127,9 @@ pub async fn computed<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 's
 
 impl Watcher {
     /// The existing objects, as events.
-    async fn list(self: Arc<Self>, state: &Arc<dyn ClusterState>) -> Result<BoxStream<'static, Bytes>, Refusal> {
-        let (watcher, world) = (Arc::clone(&self), World(Arc::clone(state)));
+    async fn list(self: Arc<Self>, state: &Arc<View>) -> Result<BoxStream<'static, Bytes>, Refusal> {
+        let watcher = Arc::clone(&self);
+        let world = World(Arc::clone(state));
         let documents = || world.documents(&self.kind, self.namespace.as_deref());
         let kind = conversion::prepare(&*self.shared.caller, &world, &self.kind, documents).await?;
         if self.kind.is_plain() && self.selector.name().is_none() && self.namespace.as_deref() != Some(LEASES) {
@@ -142,14 +145,14 @@ impl Watcher {
         let mut objects =
             computed(move || world.matching(&kind, watcher.namespace.as_deref(), &watcher.selector)).await?;
         objects.sort_by_cached_key(version_of);
-        Ok(stream::iter(Vec::from_iter(
-            objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)),
-        ))
+        Ok(stream::iter(
+            objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)).collect::<Vec<_>>(),
+        )
         .boxed())
     }
 
     /// The events after the version that the client has.
-    async fn since(&self, from: u64, now: &Arc<dyn ClusterState>) -> Result<Vec<Bytes>, Refusal> {
+    async fn since(&self, from: u64, now: &Arc<View>) -> Result<Vec<Bytes>, Refusal> {
         if self.kind.is_plain() {
             let world = World(Arc::clone(now));
             let kind = conversion::of_changes(&*self.shared.caller, &world, &self.kind, from.saturating_sub(1)).await?;
@@ -173,7 +176,8 @@ impl Watcher {
         let next = next.filter(|next| next.index() < now.index()).unwrap_or_else(|| Arc::clone(now));
         let mut events = Vec::new();
         for (old, new) in [(&known, &next), (&next, now)].into_iter().filter(|(old, new)| old.index() < new.index()) {
-            let (kind, worlds) = (self.kind.clone(), [old, new].map(|state| World(Arc::clone(state))));
+            let kind = self.kind.clone();
+            let worlds = [old, new].map(|state| World(Arc::clone(state)));
             let changed = self.shared.feeds.changed(&kind, old.index(), new.index());
             let mut entries = computed(move || delta::between(&kind, &worlds[0], &worlds[1], changed.as_ref())).await?;
             // Computed parts can change without a version of their own, so they are sent again.
@@ -188,13 +192,7 @@ impl Watcher {
     }
 
     /// The events that the differences of two versions produce for this watcher, with versions of at least `least`.
-    fn events(
-        &self,
-        entries: &[Entry],
-        old: &Arc<dyn ClusterState>,
-        new: &Arc<dyn ClusterState>,
-        least: u64,
-    ) -> Vec<Bytes> {
+    fn events(&self, entries: &[Entry], old: &Arc<View>, new: &Arc<View>, least: u64) -> Vec<Bytes> {
         let mut found: Vec<(&str, &Object, u64)> = Vec::new();
         for Entry { key, version, before, after, .. } in entries {
             let [before, after] =
@@ -217,7 +215,8 @@ impl Watcher {
             _ => self.shared.history.keep_batch(self.kind.kind, old, new),
         }
         // A piece ends with a version, and holds several while they are small: each piece costs a write.
-        let (mut pieces, mut last): (Vec<Vec<u8>>, u64) = (Vec::new(), least);
+        let mut pieces: Vec<Vec<u8>> = Vec::new();
+        let mut last: u64 = least;
         for (at, (kind, object, version)) in found.iter().enumerate() {
             // A client that has the version of a later event would not ask for that event again.
             let is_early = *kind == "DELETED"
@@ -235,12 +234,20 @@ impl Watcher {
     }
 
     fn follow(self: Arc<Self>, joined: Joined, end: Instant) -> BoxStream<'static, Bytes> {
-        let next = move |(watcher, Joined { mut state, mut steps }, mut due): (Arc<Self>, Joined, Instant)| async move {
+        struct Following {
+            watcher: Arc<Watcher>,
+            joined: Joined,
+            /// When the next bookmark is due.
+            due: Instant,
+        }
+
+        let next = move |following: Following| async move {
+            let Following { watcher, joined: Joined { mut state, mut steps }, mut due } = following;
             let mut events = Vec::new();
             match timeout_at(end.min(due), steps.recv()).await {
                 _ if Instant::now() >= end => return None,
                 Ok(Ok(step)) => {
-                    let Step { state: new, entries } = &*step;
+                    let FeedUpdate { state: new, entries } = &*step;
                     events = watcher.events(entries, &state, new, state.index());
                     state = Arc::clone(new);
                 }
@@ -256,9 +263,9 @@ impl Watcher {
                     events.push(watcher.bookmark(&state, false));
                 }
             }
-            Some((stream::iter(events), (watcher, Joined { state, steps }, due)))
+            Some((stream::iter(events), Following { watcher, joined: Joined { state, steps }, due }))
         };
-        stream::unfold((self, joined, Instant::now() + BOOKMARK), next).flatten().boxed()
+        stream::unfold(Following { watcher: self, joined, due: Instant::now() + BOOKMARK }, next).flatten().boxed()
     }
 
     /// `version` replaces that of the object.
@@ -281,7 +288,7 @@ impl Watcher {
         }
     }
 
-    fn bookmark(&self, state: &Arc<dyn ClusterState>, ends_initial: bool) -> Bytes {
+    fn bookmark(&self, state: &Arc<View>, ends_initial: bool) -> Bytes {
         let mut metadata = json!({"resourceVersion": state.index().to_string(), "creationTimestamp": null});
         if ends_initial {
             // Without it clients that asked for initial events wait until their timeout.

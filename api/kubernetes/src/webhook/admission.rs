@@ -13,7 +13,7 @@ use super::{Caller, conversion};
 use crate::custom::rules::conditions_hold;
 use crate::kinds::{Kind, MUTATING, VALIDATING, known};
 use crate::refusal::Refusal;
-use crate::request::{Call, Target};
+use crate::request::{Call, RequestTarget};
 use crate::selector::matches_label_selector;
 use crate::view::World;
 use crate::watch::computed;
@@ -37,7 +37,7 @@ pub struct Attempt {
 pub struct Review<'a> {
     caller: &'a dyn Caller,
     world: &'a World,
-    target: &'a Target,
+    target: &'a RequestTarget,
     requester: &'a Requester,
     mutating: Vec<Webhook>,
     validating: Vec<Webhook>,
@@ -88,7 +88,7 @@ impl Attempt {
     }
 
     /// For `exec`, `attach`, `portforward` or `proxy`.
-    pub fn to_connect(call: &Call, target: &Target) -> Self {
+    pub fn to_connect(call: &Call, target: &RequestTarget) -> Self {
         let mut query = call.query.clone();
         let (what, mut options) = match target.sub.as_str() {
             "exec" => ("Exec", json!({"command": query.all("command"), "container": query.text("container")})),
@@ -100,7 +100,8 @@ impl Attempt {
             .into_iter()
             .filter(|key| query.is_true(key))
             .for_each(|key| options[key] = json!(true));
-        (options["apiVersion"], options["kind"]) = (json!("v1"), json!(format!("{}{what}Options", target.kind.name())));
+        options["apiVersion"] = json!("v1");
+        options["kind"] = json!(format!("{}{what}Options", target.kind.name()));
         Self::new(Operation::Connect, options, Value::Null)
     }
 }
@@ -110,7 +111,7 @@ impl<'a> Review<'a> {
     pub fn of(
         caller: &'a dyn Caller,
         world: &'a World,
-        target: &'a Target,
+        target: &'a RequestTarget,
         requester: &'a Requester,
     ) -> Result<Option<Self>, Refusal> {
         let [mutating, validating] = [MUTATING, VALIDATING].map(|kind| config::concerning(world, kind, target));
@@ -132,7 +133,8 @@ impl<'a> Review<'a> {
     /// Returns whether the object has changed.
     pub async fn mutate(&self, attempt: &mut Attempt) -> Result<bool, Refusal> {
         // For each webhook that was called, the number of changes until its answer.
-        let (mut changes, mut seen) = (0, vec![None; self.mutating.len()]);
+        let mut changes = 0;
+        let mut seen = vec![None; self.mutating.len()];
         for is_second_pass in [false, true] {
             for (hook, seen) in self.mutating.iter().zip(&mut seen) {
                 if is_second_pass
@@ -160,7 +162,8 @@ impl<'a> Review<'a> {
     /// Returns all warnings about the attempt.
     pub async fn validate(&self, attempt: Attempt) -> Result<Vec<String>, Refusal> {
         let consents =
-            try_join_all(Vec::from_iter(self.validating.iter().map(|hook| self.ask(hook, &attempt, false)))).await?;
+            try_join_all(self.validating.iter().map(|hook| self.ask(hook, &attempt, false)).collect::<Vec<_>>())
+                .await?;
         Ok(attempt
             .warnings
             .into_iter()
@@ -185,9 +188,10 @@ impl<'a> Review<'a> {
             _ => Err(refusal),
         };
         if !hook.match_conditions.is_empty() {
-            let (conditions, request) = (hook.match_conditions.clone(), request.clone());
+            let conditions = hook.match_conditions.clone();
+            let request = request.clone();
             match computed(move || {
-                conditions_hold(&Vec::from_iter(conditions.iter().map(|one| &*one.expression)), &request)
+                conditions_hold(&conditions.iter().map(|one| &*one.expression).collect::<Vec<_>>(), &request)
             })
             .await?
             {
@@ -233,7 +237,7 @@ impl<'a> Review<'a> {
 
     /// Without the objects.
     fn request(&self, sent: &Kind, Attempt { operation, object, options, .. }: &Attempt) -> Value {
-        let Target { kind, namespace, name, sub } = self.target;
+        let RequestTarget { kind, namespace, name, sub } = self.target;
         let resource = |of: &Kind| json!({"group": of.group(), "version": of.version(), "resource": of.plural()});
         // A subresource may have a kind of its own.
         let kind_in = |of: &Kind| match object["apiVersion"].as_str() {
@@ -303,7 +307,8 @@ impl Status {
 /// Returns whether the object has changed.
 fn apply_patch(patch: &str, object: &mut Value) -> Result<bool, String> {
     let bytes = BASE64_STANDARD.decode(patch).map_err(|error| error.to_string())?;
-    let (patch, before) = (crate::request::parse(&bytes, "").map_err(|refusal| refusal.message)?, object.clone());
+    let patch = crate::request::parse(&bytes, "").map_err(|refusal| refusal.message)?;
+    let before = object.clone();
     if !patch.is_null() {
         crate::patch::json(object, &patch).map_err(|refusal| refusal.message)?;
     }

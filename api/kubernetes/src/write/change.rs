@@ -11,12 +11,12 @@ use crate::metadata::Metadata;
 use crate::options::WriteOptions;
 use crate::patch::{self, FieldManager, Layout};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::schema::check::Empty;
 use crate::view::revision::REVISION;
 use crate::view::workload::JOB_LABEL;
 
-pub enum Change {
+pub enum RequestedChange {
     /// `POST`: the object does not exist yet.
     Create(Value),
     /// `PUT`: the whole object.
@@ -52,13 +52,16 @@ impl PatchKind {
     }
 }
 
-pub fn name_of(target: &Target, change: &Change) -> Result<String, Refusal> {
+pub fn name_of(target: &RequestTarget, change: &RequestedChange) -> Result<String, Refusal> {
     if let Some(name) = &target.name {
         return Ok(name.clone());
     }
-    let (Change::Create(object) | Change::Mutated(object)) = change else { return Err(Refusal::no_path()) };
+    let (RequestedChange::Create(object) | RequestedChange::Mutated(object)) = change else {
+        return Err(Refusal::no_path());
+    };
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default().to_owned();
-    let (name, prefix) = (text("name"), text("generateName"));
+    let name = text("name");
+    let prefix = text("generateName");
     if !name.is_empty() || prefix.is_empty() {
         return Ok(name);
     }
@@ -75,34 +78,42 @@ pub fn random_suffix() -> String {
 
 /// The object after the change, and warnings about its form.
 pub fn changed(
-    target: &Target,
+    target: &RequestTarget,
     name: &str,
     live: Option<&Value>,
-    change: &Change,
+    change: &RequestedChange,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
-    let (WriteOptions { manager: _, force, validation, role: _ }, kind) = (options, &target.kind);
-    if *force && !matches!(change, Change::Patch(_, PatchKind::Apply) | Change::Mutated(_)) {
+    let WriteOptions { manager: _, force, validation, role: _ } = options;
+    let kind = &target.kind;
+    if *force && !matches!(change, RequestedChange::Patch(_, PatchKind::Apply) | RequestedChange::Mutated(_)) {
         return Err(Refusal::bad("force may not be specified for a request that is no apply"));
     }
     let form = |object: Value, empty: Empty| {
         let mut object = if empty == Empty::Kept { part(target, object) } else { without_computed(kind, object) };
         admission::check_form(kind, &mut object, *validation, empty).map(|warnings| (object, warnings))
     };
-    let (layout, missing) = (Layout::of(kind), || Refusal::not_found(kind, name));
+    let layout = Layout::of(kind);
+    let missing = || Refusal::not_found(kind, name);
     let (mut object, warnings) = match change {
-        Change::Create(_) | Change::Mutated(_) if live.is_some() && target.name.is_none() => {
+        RequestedChange::Create(_) | RequestedChange::Mutated(_) if live.is_some() && target.name.is_none() => {
             return Err(Refusal::exists(kind, name));
         }
-        Change::Create(object) | Change::Mutated(object) => form(typed(kind, object)?, Empty::Removed)?,
-        Change::Replace(object) => live.ok_or_else(missing).and_then(|_| form(typed(kind, object)?, Empty::Removed))?,
-        Change::Patch(_, PatchKind::Apply) if live.is_none() && !target.sub.is_empty() => return Err(missing()),
-        Change::Patch(config, PatchKind::Apply) => {
+        RequestedChange::Create(object) | RequestedChange::Mutated(object) => {
+            form(typed(kind, object)?, Empty::Removed)?
+        }
+        RequestedChange::Replace(object) => {
+            live.ok_or_else(missing).and_then(|_| form(typed(kind, object)?, Empty::Removed))?
+        }
+        RequestedChange::Patch(_, PatchKind::Apply) if live.is_none() && !target.sub.is_empty() => {
+            return Err(missing());
+        }
+        RequestedChange::Patch(config, PatchKind::Apply) => {
             let (config, warnings) = form(typed(kind, config)?, Empty::Kept)?;
             let applied = patch::apply(layout, live, &config, field_manager(target, options), *force)?;
             (form(applied.map_err(|conflicts| conflict(kind, name, &conflicts))?, Empty::Removed)?.0, warnings)
         }
-        Change::Patch(body, how) => {
+        RequestedChange::Patch(body, how) => {
             let mut object = live.ok_or_else(missing)?.clone();
             match how {
                 PatchKind::Json => patch::json(&mut object, body)?,
@@ -120,7 +131,7 @@ pub fn changed(
     Ok((object, warnings))
 }
 
-pub fn field_manager<'a>(target: &'a Target, options: &'a WriteOptions) -> FieldManager<'a> {
+pub fn field_manager<'a>(target: &'a RequestTarget, options: &'a WriteOptions) -> FieldManager<'a> {
     FieldManager { name: &options.manager, subresource: if target.sub == "status" { "status" } else { "" } }
 }
 
@@ -133,12 +144,16 @@ fn without_computed(kind: &Kind, mut object: Value) -> Value {
 }
 
 /// What a configuration says about the part of the object that the request writes.
-fn part(target: &Target, mut config: Value) -> Value {
+fn part(target: &RequestTarget, mut config: Value) -> Value {
     let has_status = target.kind.custom().is_none() || target.kind.stores_status();
-    if let Some(fields) = config.as_object_mut().filter(|_| has_status) {
+    if let Some(fields) = config.as_object_mut()
+        && has_status
+    {
         fields.retain(|key, _| IDENTITY.contains(&key.as_str()) || (key == "status") == (target.sub == "status"));
     }
-    if let Some(metadata) = config["metadata"].as_object_mut().filter(|_| target.sub == "status") {
+    if let Some(metadata) = config["metadata"].as_object_mut()
+        && target.sub == "status"
+    {
         metadata.retain(|key, _| ["name", "namespace", "uid", "resourceVersion"].contains(&key.as_str()));
     }
     config
@@ -146,21 +161,25 @@ fn part(target: &Target, mut config: Value) -> Value {
 
 /// A write of the status changes nothing else, and no other write changes the status. As in Kubernetes, the status of a
 /// built-in kind may come with labels and annotations.
-fn with_other_part(target: &Target, asked: Value, live: Option<&Value>) -> Value {
+fn with_other_part(target: &RequestTarget, asked: Value, live: Option<&Value>) -> Value {
     let copy = |to: &mut Value, from: Option<&Value>, key: &str| {
         let value = from.and_then(|from| from.get(key)).cloned();
         let Some(fields) = to.as_object_mut() else { return };
         fields.remove(key);
         fields.extend(value.map(|value| (key.to_owned(), value)));
     };
-    let Some(mut object) = live.filter(|_| target.sub == "status").cloned() else {
+    let base = if target.sub == "status" { live } else { None };
+    let Some(mut object) = base.cloned() else {
         let mut object = asked;
         copy(&mut object, live, "status");
         return object;
     };
     copy(&mut object, Some(&asked), "status");
-    let labels = ["labels", "annotations"].into_iter().filter(|_| target.kind.custom().is_none());
-    for key in ["name", "uid", "resourceVersion", "managedFields"].into_iter().chain(labels) {
+    let mut keys = vec!["name", "uid", "resourceVersion", "managedFields"];
+    if target.kind.custom().is_none() {
+        keys.extend(["labels", "annotations"]);
+    }
+    for key in keys {
         copy(&mut object["metadata"], asked.get("metadata"), key);
     }
     object
@@ -190,14 +209,18 @@ fn typed(kind: &Kind, object: &Value) -> Result<Value, Refusal> {
 /// change to its document is a conflict.
 pub fn check_version(
     kind: &Kind,
-    change: &Change,
+    change: &RequestedChange,
     object: &Value,
     live: &Value,
     document: Option<&Document>,
 ) -> Result<(), Refusal> {
-    let (given, name) = (&object["metadata"], live["metadata"]["name"].as_str().unwrap_or_default());
+    let given = &object["metadata"];
+    let name = live["metadata"]["name"].as_str().unwrap_or_default();
     let [uid, read] = ["uid", "resourceVersion"].map(|key| given[key].as_str().filter(|text| !text.is_empty()));
-    if read.is_none() && matches!(change, Change::Replace(_)) && (kind.custom().is_some() || kind.kind == DEFINITION) {
+    if read.is_none()
+        && matches!(change, RequestedChange::Replace(_))
+        && (kind.custom().is_some() || kind.kind == DEFINITION)
+    {
         let cause =
             ("metadata.resourceVersion".to_owned(), "Invalid value: 0: must be specified for an update".to_owned());
         return Err(Refusal::invalid(kind, name, &[cause]));
@@ -239,13 +262,13 @@ pub fn clean(kind: &Kind, object: &mut Value) {
             "managedFields",
         ];
         metadata.retain(|key, _| of_clients.contains(&key.as_str()) && (kind.namespaced || key != "namespace"));
-        let annotations =
-            metadata.get_mut("annotations").and_then(Value::as_object_mut).filter(|_| kind.custom().is_none());
-        let is_empty = annotations.is_some_and(|annotations| {
-            annotations.remove(REVISION);
-            annotations.remove(crate::view::workload::DOCKER);
-            annotations.is_empty()
-        });
+        let annotations = metadata.get_mut("annotations").and_then(Value::as_object_mut);
+        let is_empty = kind.custom().is_none()
+            && annotations.is_some_and(|annotations| {
+                annotations.remove(REVISION);
+                annotations.remove(crate::view::workload::DOCKER);
+                annotations.is_empty()
+            });
         if is_empty {
             metadata.remove("annotations");
         }
@@ -270,9 +293,13 @@ pub fn clean(kind: &Kind, object: &mut Value) {
 pub fn set_generation(kind: &Kind, before: Option<&Value>, object: &mut Value) {
     let counts = |key: &str| key != "metadata" && (key != "status" || !kind.stores_status());
     let fields = |object: &'_ Value| {
-        Vec::from_iter(
-            object.as_object().into_iter().flatten().filter(|(key, _)| counts(key)).map(|(key, _)| key.clone()),
-        )
+        object
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| counts(key))
+            .map(|(key, _)| key.clone())
+            .collect::<Vec<_>>()
     };
     let is_same = before.is_some_and(|before| {
         let annotations =

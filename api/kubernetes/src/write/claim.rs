@@ -25,7 +25,8 @@ pub enum Binding {
 /// # Errors
 /// 422 if the claim names a volume that is reserved for another.
 pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mut Value) -> Result<Binding, Refusal> {
-    let (kind, of_volumes) = (known("PersistentVolumeClaim"), known("PersistentVolume"));
+    let kind = known("PersistentVolumeClaim");
+    let of_volumes = known("PersistentVolume");
     if !object["spec"].is_object() {
         return Ok(Binding::None);
     }
@@ -65,7 +66,7 @@ pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mu
     }
     volume["spec"]["claimRef"] = json!({"apiVersion": "v1", "kind": kind.kind, "namespace": namespace, "name": name});
     object["spec"]["volumeName"] = json!(document.name());
-    to_document(of_volumes, ("", document.name()), Some(&document), volume).map(Binding::New)
+    to_document(of_volumes, "", document.name(), Some(&document), volume).map(Binding::New)
 }
 
 /// Keeps `spec.volumeName` only where a new claim asks for an earlier or later volume of its own name. Returns a warning

@@ -4,20 +4,27 @@ use serde_json::{Value, json};
 use skep_proto::model::TaskState;
 use skep_proto::model::kube::guest::{EphemeralContainer, LABEL};
 
-use super::change::{Change, changed};
+use super::change::{RequestedChange, changed};
 use super::object;
 use super::store::Decision;
 use crate::options::WriteOptions;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::view::World;
 use crate::view::guest::{TARGET, pod_name};
 
 /// What Kubernetes forbids in an ephemeral container.
 const FORBIDDEN: [&str; 6] = ["ports", "resources", "lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
-pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+pub fn decide(
+    world: &World,
+    target: &RequestTarget,
+    change: &RequestedChange,
+    options: &WriteOptions,
+) -> Result<Decision, Refusal> {
+    let kind = &target.kind;
+    let namespace = target.namespace();
+    let name = target.name();
     let invalid = |text: String| Refusal::invalid(kind, name, &[("spec.ephemeralContainers".to_owned(), text)]);
     let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let (mut wanted, warnings) = changed(target, name, Some(&live), change, options)?;
@@ -25,32 +32,35 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     {
         let target = container.as_object_mut().and_then(|fields| fields.remove("targetContainerName"));
         crate::schema::complete("v1.Container", container);
-        target.into_iter().for_each(|name| container["targetContainerName"] = name);
+        if let Some(name) = target {
+            container["targetContainerName"] = name;
+        }
     }
     let list = |pod: &Value, key: &str| pod["spec"][key].as_array().cloned().unwrap_or_default();
-    let (known, wanted) = (list(&live, "ephemeralContainers"), list(&wanted, "ephemeralContainers"));
+    let known = list(&live, "ephemeralContainers");
+    let wanted = list(&wanted, "ephemeralContainers");
     if let Some(gone) = known.iter().find(|container| !wanted.contains(container)) {
         return Err(invalid(format!("Forbidden: the container {} may not be removed or changed", gone["name"])));
     }
     let mut decision = Decision::new([], live.clone(), warnings).rereading(name);
     decision.answer.object["spec"]["ephemeralContainers"] = json!(wanted);
     let own = [list(&live, "containers"), list(&live, "initContainers"), known.clone()].concat();
-    let mut names = Vec::from_iter(own.iter().map(|container| &container["name"]));
+    let mut names: Vec<_> = own.iter().map(|container| &container["name"]).collect();
     for container in wanted.iter().filter(|container| !known.contains(container)) {
         if names.contains(&&container["name"]) {
             return Err(invalid(format!("Duplicate value: {}", container["name"])));
         }
         names.push(&container["name"]);
         let pod = guest_pod(world, target, &live, container.clone()).map_err(invalid)?;
-        let all = Target { name: None, sub: String::new(), ..target.clone() };
-        let Decision { writes, answer, .. } = object::decide(world, &all, &Change::Create(pod), options)?;
+        let all = RequestTarget { name: None, sub: String::new(), ..target.clone() };
+        let Decision { writes, answer, .. } = object::decide(world, &all, &RequestedChange::Create(pod), options)?;
         decision.writes.extend(writes);
         decision.answer.warnings.extend(answer.warnings);
     }
     Ok(decision)
 }
 
-fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value) -> Result<Value, String> {
+fn guest_pod(world: &World, target: &RequestTarget, host: &Value, mut container: Value) -> Result<Value, String> {
     let is_set = |key: &&str| container.get(key).is_some_and(|value| *value != json!({}));
     if let Some(key) = FORBIDDEN.into_iter().find(is_set) {
         return Err(format!("Forbidden: an ephemeral container cannot have {key}"));
@@ -68,14 +78,17 @@ fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value)
     let position = |name| pod.container(name).map(|(_, index)| index).ok_or(format!("Not found: the container {name}"));
     let spec = &host["spec"];
     let shared = (spec["shareProcessNamespace"] == true).then_some("");
-    let position = wanted.as_str().or(shared).map(position).transpose()?.filter(|_| spec["hostPID"] != true);
+    let position = wanted.as_str().or(shared).map(position).transpose()?;
+    let position = if spec["hostPID"] == true { None } else { position };
     let name = pod_name(target.name(), container["name"].as_str().unwrap_or_default());
     let guest = EphemeralContainer { host: pod.task.id, target: position };
     let annotations = json!({LABEL: guest.to_string(), TARGET: wanted.as_str().unwrap_or_default()});
     let mut spec = json!({"containers": [container], "restartPolicy": "Never", "automountServiceAccountToken": false,
         "terminationGracePeriodSeconds": 1, "tolerations": [{"operator": "Exists"}]});
     for key in ["nodeName", "hostPID", "securityContext", "imagePullSecrets", "serviceAccountName"] {
-        host["spec"].get(key).into_iter().for_each(|value| spec[key] = value.clone());
+        if let Some(value) = host["spec"].get(key) {
+            spec[key] = value.clone();
+        }
     }
     // The namespace that they belong to is the host's.
     spec.get_mut("securityContext").and_then(Value::as_object_mut).map(|context| context.remove("sysctls"));

@@ -1,7 +1,7 @@
 //! What the account of one namespace may take of the cluster's hosts, ports and volumes: what a stack's token may.
 
 use serde_json::Value;
-use skep_backend::ownership::{Claim, Copies, Owners};
+use skep_core::ownership::{Claim, Copies, Owners};
 use skep_proto::command_line::quote;
 use skep_proto::model::route::RouteAddress;
 use skep_proto::model::service::{PortConfig, PublishMode};
@@ -21,7 +21,8 @@ pub fn check(
     world: &World,
     account: &Account,
     kind: &Kind,
-    (live, object): (Option<&Value>, &Value),
+    live: Option<&Value>,
+    object: &Value,
 ) -> Result<(), Refusal> {
     let everywhere = Access { verb: "create", group: kind.group(), resource: kind.plural(), ..Access::default() };
     let can_claim = kind.namespaced && kind.is_read() && !matches!(kind.kind, "ConfigMap" | "Secret");
@@ -30,17 +31,18 @@ pub fn check(
     }
     let (namespace, name) = key(object);
     let inputs = Inputs::of(world, &namespace);
-    let (before, after) = (Uses::of(&inputs, None, live), Uses::of(&inputs, Some(object), Some(object)));
+    let before = Uses::of(&inputs, None, live);
+    let after = Uses::of(&inputs, Some(object), Some(object));
     let hosts = after
         .addresses
         .into_iter()
         .filter(|address| !before.addresses.contains(address))
         .map(|new| Claim::Host(new.host));
-    let added = Vec::from_iter(hosts.chain(after.others.into_iter().filter(|claim| !before.others.contains(claim))));
+    let added: Vec<_> = hosts.chain(after.others.into_iter().filter(|claim| !before.others.contains(claim))).collect();
     if added.is_empty() {
         return Ok(());
     }
-    let owners = Owners::new(&*world.0, &namespace);
+    let owners = Owners::new(&world.0, &namespace);
     let approved = world.0.stack(&namespace).map(|stack| stack.rights).unwrap_or_default();
     let mut denials =
         added.iter().filter_map(|claim| owners.judge(claim).err()).filter(|denial| !denial.right.is_in(&approved));
@@ -82,7 +84,9 @@ impl Uses {
         }
         let asked = own.into_iter().filter(|object| object["kind"] == "Service").flat_map(ports::asked_by);
         uses.others.extend(asked.map(|(protocol, number)| {
-            let (name, published, mode) = (String::new(), Some(number), PublishMode::Ingress);
+            let name = String::new();
+            let published = Some(number);
+            let mode = PublishMode::Ingress;
             Claim::Port(PortConfig { name, protocol, target: 0, published, mode, address: None })
         }));
         uses
@@ -92,7 +96,7 @@ impl Uses {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use skep_backend::stacks::Draft;
+    use skep_core::stacks::Draft;
     use skep_proto::model::stack::{NAME, Stack};
 
     use super::*;
@@ -113,9 +117,9 @@ mod tests {
 
     /// The right that the account of the object's namespace lacks.
     fn lacks(cluster: &Cluster, live: Option<&Value>, object: &Value) -> String {
-        let (account, kind) =
-            (Account { namespace: key(object).0, name: "ci".into() }, object["kind"].as_str().unwrap());
-        let refusal = check(&cluster.world(), &account, known(kind), (live, object)).err();
+        let account = Account { namespace: key(object).0, name: "ci".into() };
+        let kind = object["kind"].as_str().unwrap();
+        let refusal = check(&cluster.world(), &account, known(kind), live, object).err();
         refusal.map(|refusal| refusal.message.rsplit(' ').next().unwrap().replace(['`', '\''], "")).unwrap_or_default()
     }
 

@@ -1,7 +1,7 @@
 //! Rules for writes of pods. A bare pod is stored whole; a write to a workload's pod goes to its record.
 
 use serde_json::{Value, json};
-use skep_backend::stacks::Draft;
+use skep_core::stacks::Draft;
 use skep_proto::model::Document;
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::kube::record::PodRecord;
@@ -10,7 +10,7 @@ use super::admission;
 use super::change::clean;
 use super::store::{Decision, Write};
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::RequestTarget;
 use crate::schema::complete;
 use crate::schema::rules::Causes;
 use crate::selector::selects;
@@ -25,8 +25,9 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 ///
 /// # Errors
 /// 422 if more of its spec changes than Kubernetes allows.
-pub fn update(target: &Target, live: &Value, document: &Document, object: &mut Value) -> Result<(), Refusal> {
-    let (stored, mut spec) = (meta::stored(document), std::mem::take(&mut object["spec"]));
+pub fn update(target: &RequestTarget, live: &Value, document: &Document, object: &mut Value) -> Result<(), Refusal> {
+    let stored = meta::stored(document);
+    let mut spec = std::mem::take(&mut object["spec"]);
     object["spec"] = stored["spec"].clone();
     let mut wanted = live["spec"].clone();
     for to in [&mut wanted, &mut object["spec"]] {
@@ -39,10 +40,12 @@ pub fn update(target: &Target, live: &Value, document: &Document, object: &mut V
     }
     // A manifest does not name the node that the pod got.
     for key in ["nodeName", "ephemeralContainers"] {
-        wanted
-            .get(key)
-            .filter(|_| spec.is_object() && spec.get(key).is_none())
-            .inspect(|value| spec[key] = (*value).clone());
+        if let Some(value) = wanted.get(key)
+            && spec.is_object()
+            && spec.get(key).is_none()
+        {
+            spec[key] = value.clone();
+        }
     }
     if !is_same(&wanted, &spec) {
         let text = "Forbidden: pod updates may not change fields other than images and tolerations: delete the pod and create it again";
@@ -55,12 +58,14 @@ pub fn update(target: &Target, live: &Value, document: &Document, object: &mut V
 /// A write to a workload's pod.
 pub fn record(
     world: &World,
-    target: &Target,
+    target: &RequestTarget,
     live: &Value,
     mut object: Value,
     mut warnings: Vec<String>,
 ) -> Result<Decision, Refusal> {
-    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+    let kind = &target.kind;
+    let namespace = target.namespace();
+    let name = target.name();
     if !is_same(&live["spec"], &object["spec"]) {
         return Err(Refusal::forbidden(format!("pods \"{name}\" belongs to its workload: change the template there")));
     }
@@ -71,7 +76,8 @@ pub fn record(
     }
     warnings.extend(stays_a_replica(world, target, live, &object));
     let path = Kind::Pod.path(namespace, name);
-    let (stored, uid) = (world.0.document(&path), live["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
+    let stored = world.0.document(&path);
+    let uid = live["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
     let known = stored.as_ref().map(|stored| stored.read::<PodRecord>()).transpose()?.filter(|known| known.uid == uid);
     let mut answer = object.clone();
     answer["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
@@ -102,7 +108,7 @@ fn set_status(object: &mut Value, live: &Value, stored: &Value) {
 }
 
 /// Kubernetes would release the pod, and start another one.
-fn stays_a_replica(world: &World, target: &Target, live: &Value, object: &Value) -> Option<String> {
+fn stays_a_replica(world: &World, target: &RequestTarget, live: &Value, object: &Value) -> Option<String> {
     let origin = Origin::of_task(&world.pod_task(target.namespace(), target.name())?.task);
     let workload = world.get(crate::kinds::known(origin.kind), &origin.namespace, &origin.name)?;
     let is_selected = |pod: &Value| selects(&workload["spec"]["selector"], &pod["metadata"]["labels"]);

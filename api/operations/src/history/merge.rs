@@ -14,8 +14,11 @@ use super::Batches;
 pub(super) fn by_time(feeds: Vec<Batches>, tail: Option<usize>, later: Option<BoxStream<'static, Batches>>) -> Batches {
     let (sender, mut merged) = mpsc::channel(1);
     skep_io::task::spawn(async move {
-        let output =
-            Output { to: sender.clone(), batch: LogBatch::default(), last: tail.map(|n| (n, VecDeque::new())) };
+        let output = Output {
+            to: sender.clone(),
+            batch: LogBatch::default(),
+            tail: tail.map(|length| Tail { length, lines: VecDeque::new() }),
+        };
         tokio::select! {
             _ = run(feeds, output, later) => {}
             () = sender.closed() => {}
@@ -34,8 +37,13 @@ struct Feed {
 struct Output {
     to: mpsc::Sender<LogBatch>,
     batch: LogBatch,
-    /// For a tail: its length, and the latest lines.
-    last: Option<(usize, VecDeque<(Origin, Line)>)>,
+    tail: Option<Tail>,
+}
+
+struct Tail {
+    length: usize,
+    /// The latest lines.
+    lines: VecDeque<(Origin, Line)>,
 }
 
 /// `None` when the client has left.
@@ -61,7 +69,7 @@ async fn run(feeds: Vec<Batches>, mut output: Output, later: Option<BoxStream<'s
         }
         heads.extend(head((number, feed)));
     }
-    for (origin, line) in output.last.take().into_iter().flat_map(|(_, lines)| lines) {
+    for (origin, line) in output.tail.take().into_iter().flat_map(|tail| tail.lines) {
         output.push(&origin, line).await?;
     }
     output.batch.is_caught_up = true;
@@ -87,7 +95,9 @@ impl Feed {
         while self.lines.is_empty() && !self.is_caught_up {
             let batch = self.batches.next().await.unwrap_or_else(LogBatch::caught_up);
             missing.extend(batch.missing);
-            (self.origins, self.lines, self.is_caught_up) = (batch.origins, batch.lines.into(), batch.is_caught_up);
+            self.origins = batch.origins;
+            self.lines = batch.lines.into();
+            self.is_caught_up = batch.is_caught_up;
         }
         missing
     }
@@ -95,7 +105,7 @@ impl Feed {
 
 impl Output {
     async fn push(&mut self, origin: &Origin, line: Line) -> Option<()> {
-        if let Some((length, lines)) = &mut self.last {
+        if let Some(Tail { length, lines }) = &mut self.tail {
             lines.push_back((origin.clone(), line));
             lines.drain(..lines.len().saturating_sub(*length));
             return Some(());
@@ -117,7 +127,8 @@ mod tests {
     use super::*;
 
     fn lines(node: &str, times: &[u64]) -> LogBatch {
-        let (mut batch, origin) = (LogBatch::default(), Origin { node: node.into(), ..Origin::default() });
+        let mut batch = LogBatch::default();
+        let origin = Origin { node: node.into(), ..Origin::default() };
         times.iter().for_each(|at| batch.push(&origin, Line::new(*at, false, b"")));
         batch
     }
@@ -135,7 +146,9 @@ mod tests {
         for batch in batches.collect::<Vec<_>>().await {
             words.extend(batch.missing.iter().map(|missing| format!("-{}", missing.node)));
             words.extend(batch.lines.iter().map(|line| format!("{}{}", batch.origins[line.origin].node, line.at)));
-            words.extend(batch.is_caught_up.then(|| "|".to_owned()));
+            if batch.is_caught_up {
+                words.push("|".to_owned());
+            }
         }
         words.join(" ")
     }

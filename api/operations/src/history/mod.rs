@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_backend::EngineError;
+use skep_control::RemoteError;
+use skep_core::view::View;
+use skep_proto::ControlError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch, MissingNode, Origin, thin};
 use skep_proto::model::{Node, NodeState, Task, Timestamp};
@@ -40,12 +42,14 @@ impl Backend {
         let nodes = self.state_for(&query)?.nodes();
         let left = query.until.map(|until| Timestamp(until / 1_000_000).since((self.clock)()));
         query.follow &= left.is_none_or(|left| !left.is_zero());
-        let (follow, tail, backend) = (query.follow, query.tail, self.clone());
+        let follow = query.follow;
+        let tail = query.tail;
+        let backend = self.clone();
         let removed =
             stream::once(removed::nodes(self.clone(), query.since)).flat_map(stream::iter).map(LogBatch::lacking);
         let permits = Arc::new(Semaphore::new(PARALLEL));
         let feed = move |node: Arc<Node>| NodeLogs::start(backend.clone(), node, query.clone(), Arc::clone(&permits));
-        let known = BTreeSet::from_iter(nodes.iter().map(|node| node.id));
+        let known: BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
         let feeds = nodes.into_iter().map(&feed).collect();
         if !follow {
             return Ok(removed.chain(merge::by_time(feeds, tail, None)).boxed());
@@ -76,8 +80,8 @@ impl Backend {
             };
             (node, answer)
         };
-        let (mut answers, mut all) =
-            (stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL), Failures::default());
+        let mut answers = stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL);
+        let mut all = Failures::default();
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Failures { mut failures, omitted, .. }) => {
@@ -107,8 +111,8 @@ impl Backend {
             };
             (node, answer)
         };
-        let (mut answers, mut all) =
-            (stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL), LoadHistory::default());
+        let mut answers = stream::iter(state.nodes()).map(ask).buffer_unordered(PARALLEL);
+        let mut all = LoadHistory::default();
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(load) => all.add(load),
@@ -122,7 +126,7 @@ impl Backend {
     }
 
     /// This manager's own state: the history must also be readable while there is no leader.
-    fn state_for(&self, query: &HistoryQuery) -> Result<Arc<dyn ClusterState>, ControlError> {
+    fn state_for(&self, query: &HistoryQuery) -> Result<Arc<View>, ControlError> {
         query.check().map_err(ControlError::invalid_argument)?;
         Ok(self.control()?.state())
     }
@@ -155,7 +159,7 @@ fn refusal(error: EngineError) -> RemoteError {
 }
 
 /// Without a state the node may have had any task.
-fn missing(state: Option<&dyn ClusterState>, node: &Node, query: &HistoryQuery, error: &RemoteError) -> MissingNode {
+fn missing(state: Option<&View>, node: &Node, query: &HistoryQuery, error: &RemoteError) -> MissingNode {
     MissingNode {
         node_id: node.id.to_string(),
         node: node.description.hostname.clone(),
@@ -165,7 +169,7 @@ fn missing(state: Option<&dyn ClusterState>, node: &Node, query: &HistoryQuery, 
 }
 
 /// Whether the managers know a selected task on the node.
-fn has_selected_tasks(state: &dyn ClusterState, node: &Node, query: &HistoryQuery) -> bool {
+fn has_selected_tasks(state: &View, node: &Node, query: &HistoryQuery) -> bool {
     let query = for_node(query, node);
     let origin = |task: Task| {
         let service = state.service(task.service?)?;

@@ -48,7 +48,9 @@ impl FromStr for Destination {
 
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.user.iter().try_for_each(|user| write!(f, "{user}@"))?;
+        if let Some(user) = &self.user {
+            write!(f, "{user}@")?;
+        }
         match self.port {
             Some(port) if self.host.contains(':') => write!(f, "[{}]:{port}", self.host),
             Some(port) => write!(f, "{}:{port}", self.host),
@@ -71,7 +73,7 @@ impl Remote {
     /// When ssh is not installed.
     pub fn spawn(&self) -> anyhow::Result<Child> {
         let mut ssh = self.destination.ssh(&[]);
-        ssh.arg(Vec::from_iter(self.words.iter().map(|word| quoted(word))).join(" "));
+        ssh.arg(self.words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "));
         ssh.spawn().context("starting ssh: is it installed?")
     }
 }

@@ -1,37 +1,24 @@
 //! `skep stack`.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use http::Method;
-use serde::de::DeserializeOwned;
 use skep_docker_json::stack::RevisionJson;
-use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
-use skep_docker_json::types::swarm::File;
-use skep_docker_json::visible::REVISION_LABEL;
 use skep_io::task::boxed;
 use skep_manifest::stack::STACK_LABEL;
-use skep_stack::{CANCELLED, Request, Revision};
-use tokio::time::Instant;
+use skep_stack::removal::RemovalRequest;
+use skep_stack::{CANCELLED, Revision, Rollback};
 
 use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
 use super::history::{Subject, failures, load, logs};
 use super::service::print_services;
-use super::{TaskFlags, TasksOf, filter_pairs, filters};
-use crate::client::{Client, is_not_found};
+use super::{TaskFlags, TasksOf, filter_pairs, filters, stack_removal};
+use crate::client::Client;
 use crate::commands::project::StackName;
-use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::table::Table;
-
-/// How long to repeat the removal of an object while tasks that use it are stopping.
-const IN_USE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Removals of services at a time.
-const MAX_PARALLEL: usize = 16;
 
 /// Create, inspect and remove stacks
 #[derive(Debug, Args)]
@@ -222,7 +209,9 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Follow(action) => super::follow::run(action, client).await?,
         Action::Rm { stacks } => {
             for stack in &stacks {
-                ensure!(remove(client, stack).await?, "nothing found in stack: {stack}");
+                let plan = stack_removal::plan(client, stack, false).await?;
+                let answer = stack_removal::remove(client, stack, &plan, &RemovalRequest::default()).await?;
+                ensure!(answer.is_found, "nothing found in stack: {stack}");
             }
             super::service::advise_of_kept_logs();
         }
@@ -233,16 +222,17 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
 pub async fn roll_back(flags: RollbackFlags, client: &Client) -> anyhow::Result<()> {
     let RollbackFlags { stack, revision, dry_run, keep_secrets, how } = flags;
     let (stack, revision) = stack.with_revision(revision, client).await?;
+    let rollback = Rollback { revision, keep_secrets };
     if dry_run {
-        return super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how)
-            .await;
+        return super::apply::show_rollback(client, cluster::rollback(client, &stack, rollback).await?, &how).await;
     }
     how.until_idle(client, &stack).await?;
-    super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await
+    super::apply::apply(client, cluster::rollback(client, &stack, rollback).await?, None, &how).await
 }
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
-    let (apply, revisions) = (cluster::last_apply(client, stack).await?, revisions_of(client, stack).await);
+    let apply = cluster::last_apply(client, stack).await?;
+    let revisions = revisions_of(client, stack).await;
     match apply {
         Some(apply) if !apply.has_ended => {
             eprintln!("note: release {} is still being written or undone", apply.apply);
@@ -258,7 +248,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     if json {
         // They have the values of secrets that come from variables.
         revisions.iter_mut().for_each(|revision| revision.wanted.sources = None);
-        println!("{}", serde_json::to_string_pretty(&Vec::from_iter(revisions.into_iter().map(RevisionJson)))?);
+        println!("{}", serde_json::to_string_pretty(&revisions.into_iter().map(RevisionJson).collect::<Vec<_>>())?);
         return Ok(());
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
@@ -295,31 +285,6 @@ async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revisi
     Ok(revisions)
 }
 
-/// The request that returns a stack to a revision.
-async fn rollback(client: &Client, stack: &str, number: Option<u64>, keep_secrets: bool) -> anyhow::Result<Request> {
-    let revisions = revisions_of(client, stack).await?;
-    let found = match number {
-        Some(number) => revisions.iter().find(|r| r.number == number),
-        None => Revision::previous(&revisions),
-    };
-    let found = found.with_context(|| {
-        let known: Vec<String> = revisions.iter().map(|r| r.number.to_string()).collect();
-        match number {
-            Some(number) => format!("stack {stack} has no revision {number}; it has: {}", known.join(", ")),
-            None => format!("stack {stack} has no earlier revision to return to"),
-        }
-    })?;
-    let last = revisions.last().unwrap_or(found);
-    if !keep_secrets {
-        return Ok(Request::of_rollback(found, last));
-    }
-    let mut services = labelled::<serde_json::Value>(client, "/services?", stack).await?;
-    let specs =
-        services.iter_mut().map(|service| skep_docker_json::requests::read_service_spec(service["Spec"].take()));
-    let specs: Vec<_> = specs.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?;
-    Ok(Request::of_rollback(&found.with_secrets_of(&specs), last))
-}
-
 /// The services of a stack; an error when it has none.
 pub async fn services_of(client: &Client, stack: &str, filter: &[String]) -> anyhow::Result<Vec<Service>> {
     let mut wanted = filter_pairs(filter)?;
@@ -327,72 +292,4 @@ pub async fn services_of(client: &Client, stack: &str, filter: &[String]) -> any
     let services: Vec<Service> = client.get(&format!("/services?status=true&filters={}", filters(&wanted))).await?;
     anyhow::ensure!(!services.is_empty(), "nothing found in stack: {stack}");
     Ok(services)
-}
-
-async fn labelled<T: DeserializeOwned>(client: &Client, path: &str, stack: &str) -> anyhow::Result<Vec<T>> {
-    client.get(&format!("{path}filters={}", filters(&[("label", &[format!("{STACK_LABEL}={stack}")])]))).await
-}
-
-/// Returns whether there was anything to remove.
-pub async fn remove(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    // Otherwise the leader would continue to create what is removed here.
-    let has_followed = super::follow::forget(client, stack).await?;
-    cluster::cancel(client, stack).await?;
-    let services = labelled::<Service>(client, "/services?", stack).await?;
-    let networks = labelled::<Network>(client, "/networks?", stack).await?;
-    let mut files = Vec::new();
-    for (word, path) in [("secret", "/secrets"), ("config", "/configs")] {
-        files.extend(
-            labelled::<File>(client, &format!("{path}?"), stack).await?.into_iter().map(|file| (word, path, file)),
-        );
-    }
-    // After an interrupted apply, a stack may have no service.
-    if services.is_empty() && networks.is_empty() && files.is_empty() {
-        return Ok(has_followed);
-    }
-    let gone = stream::iter(&services).map(|service| async move {
-        let name = &service.spec.name;
-        println!("Removing service {name}");
-        remove_when_unused(client, "service", name, &format!("/services/{}", service.id)).await
-    });
-    gone.buffer_unordered(MAX_PARALLEL).try_collect::<()>().await?;
-    if services.iter().any(|service| skep_proto::model::route::has_any(&service.spec.labels)) {
-        super::gateway::print_closed(&Vec::from_iter(services.iter().map(|one| one.spec.name.as_str())), client).await;
-    }
-    // Objects that stopping tasks use are removed once the tasks have ended.
-    for (word, path, file) in files {
-        let name = file.spec.name;
-        if !file.spec.labels.contains_key(REVISION_LABEL) {
-            println!("Removing {word} {name}");
-        }
-        remove_when_unused(client, word, &name, &format!("{path}/{}", file.id)).await?;
-    }
-    for network in networks {
-        let name = network.name;
-        println!("Removing network {name}");
-        remove_when_unused(client, "network", &name, &format!("/networks/{}", network.id)).await?;
-    }
-    let containers = services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
-    if containers
-        .flat_map(|container| &container.mounts)
-        .any(|mount| mount.kind == "volume" && !mount.source.is_empty())
-    {
-        advise(&format!("the volumes of {stack} keep their data; `skep volume ls --cluster` shows on which nodes."));
-    }
-    Ok(true)
-}
-
-/// Removes an object. While tasks that use it are stopping, the removal is repeated for a while.
-async fn remove_when_unused(client: &Client, word: &str, name: &str, path: &str) -> anyhow::Result<()> {
-    let since = Instant::now();
-    loop {
-        match client.call(Method::DELETE, path, None).await {
-            Ok(_) => return Ok(()),
-            Err(error) if is_not_found(&error) => return Ok(()),
-            Err(error) if error.to_string().contains("in use") && since.elapsed() < IN_USE_TIMEOUT => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            Err(error) => return Err(error).with_context(|| format!("removing the {word} {name}")),
-        }
-    }
 }

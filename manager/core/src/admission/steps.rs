@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use rand::Rng;
-use skep_cluster::ControlError;
-use skep_cluster::admission::ServiceUpdate;
-use skep_cluster::stacks::{Action, Step};
+use skep_proto::ControlError;
 use skep_proto::model::{ConfigId, Document, DocumentId, NetworkId, SecretId, ServiceId, ServiceSpec, Version};
 
 use super::refusal::to_control_error;
 use super::{documents, ingress, lookup, networks, secrets, services};
+use crate::admission::services::ServiceUpdate;
 use crate::orchestrator::clearance::Cause;
+use crate::stacks::{Action, Step};
 use crate::store::{Change, Group, Kind, State};
 
 /// Returns the changes of an action.
@@ -24,11 +24,11 @@ fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, Contro
         Step::CreateService(spec) => {
             services::create(ServiceId::random(rng), with_file_ids(spec, state), Cause::Change, state)?
         }
-        Step::UpdateService(id, at, spec) => return update(Cause::Change, (id, at), spec, state),
+        Step::UpdateService(id, at, spec) => return update(Cause::Change, id, at, spec, state),
         Step::RestoreService { present, spec, has_completed } => {
             let cause = Cause::Rollback { has_completed };
             match present {
-                Some(present) => return update(cause, present, spec, state),
+                Some((id, at)) => return update(cause, id, at, spec, state),
                 None => services::create(ServiceId::random(rng), with_file_ids(spec, state), cause, state)?,
             }
         }
@@ -58,12 +58,7 @@ fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, Contro
     }))
 }
 
-fn update(
-    cause: Cause,
-    (id, at): (ServiceId, Version),
-    spec: ServiceSpec,
-    state: &State,
-) -> Result<Group, ControlError> {
+fn update(cause: Cause, id: ServiceId, at: Version, spec: ServiceSpec, state: &State) -> Result<Group, ControlError> {
     let old = services::find(state, &id.to_string())?;
     if old.meta.version != at {
         return Err(ControlError::OutOfSequence);
@@ -86,7 +81,9 @@ fn with_file_ids(mut spec: ServiceSpec, state: &State) -> ServiceSpec {
 }
 
 fn together(steps: Vec<Step>, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
-    let (mut next, mut all, mut documents) = (state.clone(), Vec::new(), BTreeSet::new());
+    let mut next = state.clone();
+    let mut all = Vec::new();
+    let mut documents = BTreeSet::new();
     for step in steps {
         let group = changes(step, &next, rng)?;
         next = next.after(group.clone()).map_err(to_control_error)?;
@@ -135,7 +132,7 @@ fn hand_over(
     rng: &mut dyn Rng,
 ) -> Result<Group, ControlError> {
     let present = from.iter().filter_map(|id| state.services().get(*id));
-    let mut changes = Vec::from_iter(present.flat_map(|old| services::remove(old, state).changes));
+    let mut changes: Vec<_> = present.flat_map(|old| services::remove(old, state).changes).collect();
     let freed = state.after(changes.clone().into()).map_err(to_control_error)?;
     let inherit = |spec| services::inherit_ports(ServiceId::random(rng), spec, &freed).ok();
     changes.extend(to.into_iter().filter_map(inherit));

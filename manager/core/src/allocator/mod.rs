@@ -1,8 +1,13 @@
 //! Allocates VXLAN identifiers and subnets of networks, virtual addresses and published ports of services, and
 //! addresses of tasks.
 //!
-//! It is one planner with one key, because all decisions compete for the same pools. Each allocation is checked again
-//! where it is applied. A task leaves the state new only when it has every address that its spec requires.
+//! It is one planner with one key, because all decisions compete for the same pools. A plan serves the networks first,
+//! then the services, then the new tasks. What needs an allocation that is not stored yet waits for a later plan.
+//!
+//! Guarantees:
+//! - The store checks each allocation again when it applies it, so a plan on an older state cannot allocate twice.
+//! - A task leaves the state new only when it has every address that its spec requires.
+//! - A task that cannot get an address records the reason, and does not block the other tasks.
 
 mod backlog;
 pub(crate) mod owners;
@@ -82,7 +87,8 @@ enum Unavailable {
 impl Allocator {
     /// Plans all missing allocations.
     pub fn plan_missing(&mut self, state: &State) -> Plan {
-        let (backlog, mut plan) = (&mut self.0, Plan::default());
+        let backlog = &mut self.0;
+        let mut plan = Plan::default();
         backlog.update(state);
         let mut allocations = Allocations { fixed: backlog.fixed_addresses(), ..Allocations::default() };
         networks(state, &backlog.networks, &mut allocations, &mut plan);
@@ -245,7 +251,8 @@ fn task(state: &State, handle: u32, row: &TaskRow, allocations: &mut Allocations
         let network = allocated(state, network.id, allocations)?;
         let asked = attached.address.map(IpAddr::V4).into_iter().chain(state.asked_address6(handle).map(IpAddr::V6));
         let addresses = addresses_for(state, network, &asked.collect::<Vec<_>>(), allocations)?;
-        let (task, addresses) = (row.reference(handle), vec![(attached.network, addresses)]);
+        let task = row.reference(handle);
+        let addresses = vec![(attached.network, addresses)];
         return Ok(Group::of(Change::Allocate { task, if_version: row.version, addresses }));
     }
     let spec = state.spec_of(row).ok_or(Unavailable::Later)?;
@@ -355,7 +362,8 @@ fn free_address(
     allocations: &mut Allocations,
 ) -> Result<IpNet, Unavailable> {
     let reference = state.networks().reference(network.id).ok_or_else(network_gone)?;
-    let (handle, family) = (reference.handle(), Family::of(subnet.gateway));
+    let handle = reference.handle();
+    let family = Family::of(subnet.gateway);
     if let Some(text) = allocations.full.get(&(handle, family)) {
         return Err(Unavailable::Impossible(text.clone()));
     }

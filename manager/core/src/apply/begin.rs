@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::{Accepted, History, NewRelease, Proposal, Takeover};
-use skep_cluster::release::{
-    Earlier, Member, Replaced, STARTED, StoredRelease, beginnings, next_number, with_network_names,
-};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::Condition;
-use skep_proto::model::stack::plan::{Plan, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep};
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
+
+use crate::apply::{Accepted, History, NewRelease, Proposal, Takeover};
+use crate::release::{Earlier, Member, Replaced, STARTED, StoredRelease, beginnings, next_number, with_network_names};
+use crate::view::View;
 
 /// A release has the same number as its revision, unless it repeats that revision after a later one was removed.
 #[derive(Clone, Copy)]
@@ -26,9 +25,10 @@ pub struct Number {
 
 impl Number {
     /// `same` is the last revision, if the apply only repeats it.
-    pub fn of(state: &dyn ClusterState, stack: &str, history: &History, same: Option<u64>) -> Self {
-        let (mut others, next, is_first) =
-            (StoredRelease::all(state, stack), next_number(state, stack), history.next_number() == 1);
+    pub fn of(state: &View, stack: &str, history: &History, same: Option<u64>) -> Self {
+        let mut others = StoredRelease::all(state, stack);
+        let next = next_number(state, stack);
+        let is_first = history.next_number() == 1;
         let last = others.pop().map(|last| last.release);
         // Plans do not see the undo of a release of the stack's other files until a release with a later number exists.
         let hides_undo = |number| others.iter().any(|one| one.undo().is_some_and(|undo| undo.apply > Some(number)));
@@ -43,7 +43,7 @@ impl Number {
 }
 
 /// The open release that already does what an apply without changes asks for.
-pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u64> {
+pub fn running(state: &View, stack: &str, revision: u64) -> Option<u64> {
     let last = StoredRelease::all(state, stack).pop()?.release;
     (last.state == State::Running && last.revision == revision).then_some(last.number)
 }
@@ -51,9 +51,10 @@ pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u
 pub fn release(
     proposal: &Proposal<'_>,
     plan: &Plan,
-    (accepted, number): (&Accepted, Number),
+    accepted: &Accepted,
+    number: Number,
     takeover: Takeover,
-    state: &dyn ClusterState,
+    state: &View,
     now: Timestamp,
 ) -> NewRelease {
     let unwritten = |name: &str| match Member::of(state, name, now) {
@@ -69,18 +70,18 @@ pub fn release(
         can_undo: proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment,
         ..Release::default()
     };
-    let (mut replaced, mut removed) =
-        (BTreeMap::from_iter(takeover.replaced().map(|one| (one.key(), one))), Vec::new());
+    let mut replaced: BTreeMap<_, _> = takeover.replaced().map(|one| (one.key(), one)).collect();
+    let mut removed = Vec::new();
     for step in &plan.steps {
         replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
         match step {
-            Step::MakeService { name, .. } => {
+            PlanStep::MakeService { name, .. } => {
                 release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Created)
             }
-            Step::ChangeService { name, .. } => {
+            PlanStep::ChangeService { name, .. } => {
                 release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Changed)
             }
-            Step::RemoveService { name, .. } => removed.push(name),
+            PlanStep::RemoveService { name, .. } => removed.push(name),
             _ => {}
         }
     }
@@ -95,7 +96,7 @@ pub fn release(
     let open = all.iter().filter(|one| one.release.state.is_open());
     for other in open.filter(|one| is_replaced(one) || one.release.services.keys().any(is_concerned)) {
         // A script may apply again as soon as it sees the tasks run.
-        let is_serving = state.release_status(other, now.after(STARTED)).is_serving;
+        let is_serving = crate::release::status::of_release(state, other, now.after(STARTED)).is_serving;
         if !is_replaced(other) {
             release.supersedes.insert(other.release.number, is_serving);
         }
@@ -122,7 +123,7 @@ pub fn release(
         // An undo does not bring back a service whose storage has passed to a service that has served, because both
         // would write to that storage.
         let served = other.release.services.keys().filter(|name| has_served(name));
-        let served = Vec::from_iter(served.filter_map(|name| state.service_named(name)));
+        let served: Vec<_> = served.filter_map(|name| state.service_named(name)).collect();
         let has_heir = |old: &ServiceSpec| {
             served.iter().map(|service| &service.spec).any(|new| {
                 let name = &new.annotations.name;
@@ -134,7 +135,7 @@ pub fn release(
         let inherited = before.iter().filter(|one| !has_served(&one.name) && !one.service().is_some_and(has_heir));
         replaced.extend(inherited.map(|one| (one.key(), one.clone())));
     }
-    let replaced = Vec::from_iter(replaced.into_values());
+    let replaced: Vec<_> = replaced.into_values().collect();
     if release.can_undo || proposal.wanted.is_rollback {
         release.one_offs = one_offs(&release, plan, &replaced, state);
     }
@@ -143,28 +144,31 @@ pub fn release(
 }
 
 /// See [`Release::one_offs`]. A file does not say which services run only once, so their past runs decide.
-fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn ClusterState) -> BTreeSet<String> {
+fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &View) -> BTreeSet<String> {
     let mut present = state.services();
     present.retain(|one| one.spec.annotations.is_of(&plan.stack));
     // A first release has nothing to undo, and fails with any of its services.
     if present.is_empty() && replaced.is_empty() {
         return BTreeSet::new();
     }
-    let mut specs = BTreeMap::from_iter(present.iter().map(|one| (&one.spec.annotations.name, &one.spec)));
+    let mut specs: BTreeMap<_, _> = present.iter().map(|one| (&one.spec.annotations.name, &one.spec)).collect();
     specs.extend(plan.written());
     let dependencies = specs.values().flat_map(|spec| spec.dependencies());
     let awaited = dependencies.filter(|one| one.condition != Condition::Started);
-    let awaited = BTreeSet::from_iter(awaited.map(|one| &one.service));
-    let running = BTreeSet::from_iter(replaced.iter().filter_map(|one| match &one.earlier {
-        Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
-        Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
-        Earlier::Service { .. } | Earlier::Network(_) => None,
-    }));
+    let awaited: BTreeSet<_> = awaited.map(|one| &one.service).collect();
+    let running: BTreeSet<_> = replaced
+        .iter()
+        .filter_map(|one| match &one.earlier {
+            Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
+            Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
+            Earlier::Service { .. } | Earlier::Network(_) => None,
+        })
+        .collect();
     let removed =
         replaced.iter().filter(|one| running.contains(&one.name) && !release.services.contains_key(&one.name));
-    let removed = Vec::from_iter(removed.filter_map(Replaced::service).map(program));
-    let earlier =
-        BTreeSet::from_iter(StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs));
+    let removed: Vec<_> = removed.filter_map(Replaced::service).map(program).collect();
+    let earlier: BTreeSet<_> =
+        StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs).collect();
     let is_one_off = |name: &String, spec: &ServiceSpec| {
         let service = state.service_named(name);
         let replaces_server = running.contains(name)
@@ -181,27 +185,35 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     release.services.keys().filter(|name| specs.get(name).is_some_and(|spec| is_one_off(name, spec))).cloned().collect()
 }
 
-/// The image repository and the command, which identify a service across a rename.
-fn program(spec: &ServiceSpec) -> Option<(String, &[String], &[String])> {
-    let container = spec.task.containers.first()?;
-    Some((container.image.parse::<Reference>().ok()?.name(), &container.command, &container.args))
+/// Identifies a service across a rename.
+#[derive(PartialEq, Eq)]
+struct Program<'a> {
+    repository: String,
+    command: &'a [String],
+    args: &'a [String],
 }
 
-fn is_running(service: &Service, state: &dyn ClusterState) -> bool {
+fn program(spec: &ServiceSpec) -> Option<Program<'_>> {
+    let container = spec.task.containers.first()?;
+    let repository = container.image.parse::<Reference>().ok()?.name();
+    Some(Program { repository, command: &container.command, args: &container.args })
+}
+
+fn is_running(service: &Service, state: &View) -> bool {
     !super::one_offs::has_completed(service, state)
         && !service.spec.mode.is_job()
         && state.rollout(service, state.now()).ready > 0
 }
 
-fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
+fn earlier(step: &PlanStep, state: &View) -> Option<Replaced> {
     let (name, earlier) = match step {
-        Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
+        PlanStep::ChangeService { name, .. } | PlanStep::RemoveService { name, .. } => {
             let service = state.service_named(name)?;
             let spec = Box::new(with_network_names(&service.spec, state));
             let has_completed = super::one_offs::has_completed(&service, state);
             (name, Earlier::Service { spec, has_completed, was_running: is_running(&service, state) })
         }
-        Step::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
+        PlanStep::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
         _ => return None,
     };
     Some(Replaced { name: name.clone(), earlier })

@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use skep_cluster::apply::History;
-use skep_cluster::stack_storage;
-use skep_cluster::state::ClusterState;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::plan::{Loss, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
+
+use crate::apply::History;
+use crate::stack_storage;
+use crate::view::View;
 
 /// Why the apply would turn a stack into another one. `--force` overrides this.
 pub fn refusal(wanted: &Wanted, history: &History) -> Option<Refusal> {
@@ -27,7 +28,7 @@ pub fn refusal(wanted: &Wanted, history: &History) -> Option<Refusal> {
 }
 
 /// The storage of other stacks that an environment would begin to use.
-pub fn shared_storage(wanted: &Wanted, state: &dyn ClusterState) -> Result<Vec<Loss>, Unreadable> {
+pub fn shared_storage(wanted: &Wanted, state: &View) -> Result<Vec<Loss>, Unreadable> {
     let Some(environment) = wanted.environment() else { return Ok(Vec::new()) };
     let known = stack_storage::known(state, &wanted.name)?.entries;
     let others = stack_storage::of_others(state, &wanted.name);
@@ -51,12 +52,14 @@ pub fn shared_storage(wanted: &Wanted, state: &dyn ClusterState) -> Result<Vec<L
 fn lost_hosts(wanted: &Wanted, last: &Wanted) -> Option<Refusal> {
     let files = |one: &Wanted| {
         let paths = one.sources.as_ref()?.env_files.iter().flatten();
-        Some(Vec::from_iter(paths.filter_map(|path| Path::new(path).file_name()).map(ToOwned::to_owned)))
+        Some(paths.filter_map(|path| Path::new(path).file_name()).map(ToOwned::to_owned).collect::<Vec<_>>())
     };
     let hosts = |one: &Wanted| {
-        BTreeSet::from_iter(one.services.values().flat_map(|spec| spec.routes()).map(|route| route.host.clone()))
+        one.services.values().flat_map(|spec| spec.routes()).map(|route| route.host.clone()).collect::<BTreeSet<_>>()
     };
-    let (stack, present, new) = (&wanted.name, hosts(last), hosts(wanted));
+    let stack = &wanted.name;
+    let present = hosts(last);
+    let new = hosts(wanted);
     let host = present.first()?;
     let is_other = files(wanted)? != files(last)? && !new.is_empty() && present.is_disjoint(&new);
     let message = format!(

@@ -4,52 +4,66 @@
 //! |---|---|
 //! | `storage` | what the mounts of a Compose file become, before the plan |
 //! | `observe`, `plan` | which objects change, from the files, the cluster and the last revision |
-//! | `writers`, `environments` | whether two services, or two stacks, would write to the same data |
+//! | `guards` | what the plan would lose or break; `writers` and `environments` are two of its checks |
 //! | `one_offs` | which migrations and jobs run again |
 //! | `order`, `trial` | an order of the changes that the admission accepts |
 //! | `begin` | the release: what it waits for, takes over, and keeps for an undo |
+//!
+//! `proposal`, `facts`, `history`, `files` and `change` define what a caller passes in and gets back.
 
 mod begin;
+mod change;
 mod environments;
+mod facts;
+mod files;
 mod first_start;
+mod guards;
+mod history;
 mod observe;
-pub(crate) mod one_offs;
+pub mod one_offs;
 mod order;
 pub mod plan;
+mod proposal;
 pub(crate) mod storage;
 mod trial;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::{
-    Accepted, Apply, Base64, Change, Decision, History, Object, Proposal, Remarks, digest, successors,
-};
-use skep_cluster::state::ClusterState;
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::StackChange;
-use skep_proto::model::stack::plan::{Loss, Plan, Refusal, Step};
+use skep_proto::model::stack::plan::{Loss, Plan, PlanStep, Refusal};
 use skep_proto::model::stack::revision::{Revision, are_same};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
+pub use self::change::{ApplyChange, Object, Outdated, Restore, digest, successors};
+pub use self::facts::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
+pub use self::files::{File, FileContent, files};
+pub use self::history::History;
 use self::plan::{Observed, plan, remembered};
+pub use self::proposal::*;
+use crate::view::View;
 
-/// See [`ClusterState::decide_apply`].
-pub(crate) fn decide(
+/// Plans an apply, tries it on a copy, and returns what is to be written.
+///
+/// # Errors
+/// If the stack's document cannot be read.
+pub fn decide(
     proposal: &Proposal<'_>,
     mut history: History,
-    mut remarks: Remarks,
-    state: &dyn ClusterState,
+    remarks: Remarks,
+    state: &View,
 ) -> Result<Decision, Unreadable> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, &history);
-    let mut plan = whole_plan(proposal, (&history, &observed), &mut remarks, state)?;
+    let mut plan = whole_plan(proposal, &history, &observed, &remarks, state)?;
     let mut warnings = trial::check(&mut plan, wanted, state);
-    let (mut changes, mut invalid) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut invalid = Vec::new();
     for step in &plan.steps {
         match change_for(step, proposal, state) {
             Ok(change) => changes.push(change),
@@ -65,15 +79,20 @@ pub(crate) fn decide(
         warnings.extend(trial::try_out(&mut changes, &mut plan, wanted, state));
     }
     warnings.extend(first_start::warnings(&plan).into_iter().chain(hidden_services(state, wanted)));
+    let dropped_hosts = guards::dropped_hosts(wanted, &history);
+    warnings.extend(dropped_hosts.warning());
     let losses = Loss::unaccepted(&plan.losses, proposal.accepted_losses);
     let refusals = [missing, plan.refusals.clone(), invalid, losses].concat();
-    let (stack, storage) = (state.stack(&wanted.name)?, storage::record_after(wanted, state)?);
-    if proposal.dry_run || !refusals.is_empty() || (proposal.stop_at_doubts && !plan.doubts.is_empty()) {
-        return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
+    let stack = state.stack(&wanted.name)?;
+    let storage = storage::record_after(wanted, state)?;
+    let has_question = (proposal.stop_at_doubts && !plan.doubts.is_empty())
+        || (proposal.stop_at_dropped_hosts && !dropped_hosts.is_empty());
+    if proposal.dry_run || !refusals.is_empty() || has_question {
+        return Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: None, apply: None });
     }
     let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone() };
     if stack.clone().with(change.clone()) != stack {
-        changes.insert(0, Change::new(&wanted.name, Object::Stack(Box::new(change))));
+        changes.insert(0, ApplyChange::new(&wanted.name, Object::Stack(Box::new(change))));
     }
     let whole = remembered(wanted, &plan, &observed);
     // An apply of unchanged files succeeds only when their release does. Retries share one revision, so that they do
@@ -99,24 +118,26 @@ pub(crate) fn decide(
     let writes = !changes.is_empty() || revision.is_some();
     accepted.release = if writes { None } else { begin::running(state, &wanted.name, accepted.revision) };
     let apply = (writes || (accepted.release.is_none() && !accepted.awaited.is_empty())).then(|| {
-        let release = begin::release(proposal, &plan, (&accepted, number), remarks.takeover, state, state.now());
+        let release = begin::release(proposal, &plan, &accepted, number, remarks.takeover, state, state.now());
         Apply { release, revision, displaced, changes, unneeded }
     });
-    Ok(Decision { plan, refusals, warnings, accepted: Some(accepted), apply })
+    Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: Some(accepted), apply })
 }
 
-/// See [`ClusterState::new_images`].
-pub(crate) fn new_images(
-    proposal: &Proposal<'_>,
-    history: &History,
-    state: &dyn ClusterState,
-) -> BTreeMap<String, String> {
+/// Decides what the mounts of a Compose file become, and where its services run. Without the facts that the result
+/// asks for, it is provisional.
+pub fn resolve_storage(proposal: &Proposal<'_>, history: &History, facts: &Facts, state: &View) -> Resolved {
+    storage::resolve(proposal.wanted, history.last_wanted(), state, facts, proposal.how)
+}
+
+/// The images of the services of Compose files whose tasks the proposal creates or replaces, by service.
+pub fn new_images(proposal: &Proposal<'_>, history: &History, state: &View) -> BTreeMap<String, String> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, history);
-    let image = |step: Step| match step {
-        Step::MakeService { name, spec, .. } => Some((name, spec)),
+    let image = |step: PlanStep| match step {
+        PlanStep::MakeService { name, spec, .. } => Some((name, spec)),
         // Sent files are added to the specs later.
-        Step::ChangeService { name, spec, mut difference, replaces_tasks: true, .. } => {
+        PlanStep::ChangeService { name, spec, mut difference, replaces_tasks: true, .. } => {
             difference.new.task.force_update = difference.old.task.force_update;
             observed.replaces_tasks(&difference.without_sent_files()).then_some((name, spec))
         }
@@ -127,58 +148,42 @@ pub(crate) fn new_images(
     specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect()
 }
 
-/// Compares the specs, then adds the API's remarks and the results of checking the tasks and the storage.
+/// Compares the specs, then adds the API's remarks and what the guards find.
 fn whole_plan(
     proposal: &Proposal<'_>,
-    (history, observed): (&History, &Observed),
-    remarks: &mut Remarks,
-    state: &dyn ClusterState,
+    history: &History,
+    observed: &Observed,
+    remarks: &Remarks,
+    state: &View,
 ) -> Result<Plan, Unreadable> {
     let wanted = proposal.wanted;
     let mut plan = plan(wanted, observed, proposal.how);
-    let networks = remarks.networks.drain(..);
-    plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
-    plan.notes.append(&mut remarks.notes);
-    plan.refusals.append(&mut remarks.refusals);
-    remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_program(step, &refusal.about)));
-    plan.refusals.append(&mut remarks.misdirected);
-    plan.losses.append(&mut remarks.losses);
-    let variables = plan::variables::losses(wanted, observed).into_iter();
-    plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
-    writers::check(&mut plan, proposal, state);
-    if !proposal.how.force {
-        plan.refusals.extend(environments::refusal(wanted, history));
-    }
-    plan.losses.extend(environments::shared_storage(wanted, state)?);
+    let networks = remarks.networks.iter().cloned();
+    plan.steps.splice(..0, networks.map(|spec| PlanStep::MakeNetwork { name: spec.annotations.name.clone(), spec }));
+    plan.notes.extend_from_slice(&remarks.notes);
+    guards::check(&mut plan, proposal, history, observed, remarks, state)?;
     one_offs::complete(&mut plan, wanted, observed, state);
     Ok(plan)
 }
 
 /// The removals of secrets and configs that the plan would have if it had been made with `history`.
-fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed) -> Vec<Change> {
+fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed) -> Vec<ApplyChange> {
     let steps = plan(proposal.wanted, &Observed { held: observe::held(history), ..observed }, proposal.how).steps;
     let removal = |step| match step {
-        Step::RemoveFile { kind, name, id } => Some(Change::new(name, Object::NoFile(kind, id))),
+        PlanStep::RemoveFile { kind, name, id } => Some(ApplyChange::new(name, Object::NoFile(kind, id))),
         _ => None,
     };
     steps.into_iter().filter_map(removal).collect()
 }
 
-/// Whether the service will listen on the same ports as now. That also holds if its tasks are replaced only because a
-/// port published on their node changes.
-fn keeps_program(step: &Step, service: &str) -> bool {
-    let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
-    name == service && !(*replaces_tasks && difference.is_of_task())
-}
-
 /// The services to wait for. `same` is the last revision, if the files are as they were then.
-fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn ClusterState) -> Accepted {
+fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &View) -> Accepted {
     let is_retry = same.is_some_and(|same| same.failed);
     let is_unfinished = |name: &str| {
         let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
         same.is_some() && plan.drift.is_empty() && matches!(update, Some(UpdateState::Updating | UpdateState::Paused))
     };
-    let written = BTreeSet::from_iter(plan.written().map(|(name, _)| name));
+    let written: BTreeSet<_> = plan.written().map(|(name, _)| name).collect();
     // A task in the network namespace of another one is replaced with it.
     let joins_written =
         |spec: &ServiceSpec| spec.task.shared_network().is_some_and(|owner| written.contains(&owner.to_owned()));
@@ -187,42 +192,46 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
     Accepted { is_retry, awaited, ..Accepted::default() }
 }
 
-fn change_for(step: &Step, proposal: &Proposal<'_>, state: &dyn ClusterState) -> Result<Change, Refusal> {
+fn change_for(step: &PlanStep, proposal: &Proposal<'_>, state: &View) -> Result<ApplyChange, Refusal> {
     Ok(match step {
-        Step::MakeNetwork { name, spec } => Change::new(name, Object::Network(proposal.rules.network(spec)?)),
-        Step::MakeFile { kind, name, file } => {
+        PlanStep::MakeNetwork { name, spec } => ApplyChange::new(name, Object::Network(proposal.rules.network(spec)?)),
+        PlanStep::MakeFile { kind, name, file } => {
             let file = new_file(*kind, name, *file, proposal);
-            Change::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
+            ApplyChange::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
         }
-        Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
-            let (spec, present) = (Box::new(proposal.rules.service(spec)?), state.service_named(name));
+        PlanStep::MakeService { name, spec, .. } | PlanStep::ChangeService { name, spec, .. } => {
+            let spec = Box::new(proposal.rules.service(spec)?);
+            let present = state.service_named(name);
             let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
             let successors = present.map(|present| successors(&present)).unwrap_or_default();
-            Change::new(name, Object::Service { spec, replaces, successors })
+            ApplyChange::new(name, Object::Service { spec, replaces, successors })
         }
-        Step::SetNamespace { name, pods, .. } => {
-            Change::new(name, pods.clone().map_or(Object::NoNamespace {}, Object::Namespace))
+        PlanStep::SetNamespace { name, pods, .. } => {
+            ApplyChange::new(name, pods.clone().map_or(Object::NoNamespace {}, Object::Namespace))
         }
-        Step::RemoveService { name, id } => Change::new(name, Object::NoService(id.clone())),
-        Step::RemoveNetwork { name, id } => Change::new(name, Object::NoNetwork(id.clone())),
-        Step::RemoveFile { kind, name, id } => Change::new(name, Object::NoFile(*kind, id.clone())),
+        PlanStep::RemoveService { name, id } => ApplyChange::new(name, Object::NoService(id.clone())),
+        PlanStep::RemoveNetwork { name, id } => ApplyChange::new(name, Object::NoNetwork(id.clone())),
+        PlanStep::RemoveFile { kind, name, id } => ApplyChange::new(name, Object::NoFile(*kind, id.clone())),
     })
 }
 
 fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>) -> Result<Object, String> {
-    let (word, limit) = (kind.word(), kind.limit());
+    let word = kind.word();
+    let limit = kind.limit();
     let content = proposal.contents.get(position).cloned().flatten();
     let mut content = content.ok_or_else(|| format!("the request has no content for the {word} {name}"))?;
     if content.data.0.len() >= limit {
         return Err(format!("the {word} {name} has {} bytes, and must have less than {limit}", content.data.0.len()));
     }
     content.labels.insert(FILE_LABEL.to_owned(), proposal.wanted.files[position].key.clone());
-    content.labels.extend(content.data.0.is_empty().then(|| (EMPTY_LABEL.to_owned(), "true".to_owned())));
+    if content.data.0.is_empty() {
+        content.labels.insert(EMPTY_LABEL.to_owned(), "true".to_owned());
+    }
     Ok(Object::File(kind, content))
 }
 
 /// Warns of each Service in the files that is hidden by a Service of the same name created with kubectl.
-fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
+fn hidden_services(state: &View, wanted: &Wanted) -> Vec<String> {
     let all = wanted.namespaces.iter().flatten();
     let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
     let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());

@@ -2,9 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::apply::{FileContent, History, applied_pods, files};
-use skep_cluster::release::with_network_names;
-use skep_cluster::state::ClusterState;
 use skep_proto::labels::{FILE_LABEL, STACK_LABEL};
 use skep_proto::model::container::Mount;
 use skep_proto::model::network::IpamConfig;
@@ -16,14 +13,12 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Annotations, FileKind, Service, ServiceMode, ServiceSpec, TaskState};
 
 use crate::apply::plan::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
+use crate::apply::{FileContent, History, applied_pods, files};
+use crate::release::with_network_names;
+use crate::view::View;
 
 /// `contents` holds the content of each entry of `wanted.files`, in the same order.
-pub fn observe(
-    state: &dyn ClusterState,
-    wanted: &Wanted,
-    contents: &[Option<FileContent>],
-    history: &History,
-) -> Observed {
+pub fn observe(state: &View, wanted: &Wanted, contents: &[Option<FileContent>], history: &History) -> Observed {
     let stack = wanted.name.as_str();
     let mut observed = Observed {
         nodes: state.nodes(),
@@ -53,7 +48,8 @@ pub fn observe(
     }
     let used = state.volumes().into_iter();
     for record in used.filter(|record| record.users.iter().any(|user| observed.services.contains_key(&user.service))) {
-        let (name, node) = (record.name().to_owned(), record.owner);
+        let name = record.name().to_owned();
+        let node = record.owner;
         observed.volumes.push(VolumeSeen { name, node, users: record.users.clone() });
     }
     for found in files(state).into_iter().filter(|file| file.is_part_of(stack)) {
@@ -78,7 +74,7 @@ pub fn held(history: &History) -> BTreeSet<(FileKind, String)> {
     history.revisions.iter().flat_map(|revision| revision.wanted.references()).collect()
 }
 
-fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Service, wanted: &Wanted, history: &History) {
+fn add_service(observed: &mut Observed, state: &View, found: &Service, wanted: &Wanted, history: &History) {
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let name = &found.spec.annotations.name;
     let update = found.update_status.as_ref().map(|update| update.state);
@@ -88,7 +84,9 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
         observed.rolled_back.insert(name.clone(), specs.cloned().collect());
     }
     let spec = with_network_names(&found.spec, state);
-    observed.stopped.extend(has_stopped(state, found).then(|| name.clone()));
+    if has_stopped(state, found) {
+        observed.stopped.insert(name.clone());
+    }
     let lacks_folder =
         |task: &skep_proto::model::Task| matches!(task.status.reason, Some(Reason::BindSourceMissing { .. }));
     if wanted.services.get(name).is_some_and(|new| creates_another_folder(&spec, new))
@@ -102,7 +100,7 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
 }
 
 /// Whether a client has stopped one of its containers, or it has no task left and its policy restarts nothing.
-fn has_stopped(state: &dyn ClusterState, service: &Service) -> bool {
+fn has_stopped(state: &View, service: &Service) -> bool {
     let is_stopped = |task: &skep_proto::model::Task| {
         task.is_stopped() && task.desired == TaskState::Running && task.spec_version == service.spec_version
     };
@@ -127,15 +125,16 @@ fn creates_another_folder(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 }
 
 /// Refusals for the external networks, secrets and configs that do not exist.
-pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_proto::model::stack::plan::Plan) -> Vec<Refusal> {
-    let (networks, files) = (state.networks(), files(state));
+pub fn missing(state: &View, wanted: &Wanted, plan: &skep_proto::model::stack::plan::Plan) -> Vec<Refusal> {
+    let networks = state.networks();
+    let files = files(state);
     let exists = |name: &&String| {
         ["host", "bridge", "none"].contains(&name.as_str())
             || networks.iter().any(|n| n.spec.annotations.name == **name)
             || plan
                 .steps
                 .iter()
-                .any(|step| matches!(step, skep_proto::model::stack::plan::Step::MakeNetwork { name: new, .. } if new == *name))
+                .any(|step| matches!(step, skep_proto::model::stack::plan::PlanStep::MakeNetwork { name: new, .. } if new == *name))
     };
     let networks = wanted.external_networks.iter().filter(|name| !exists(name)).map(|name| {
         let command = format!("skep network create -d overlay {name}");
@@ -144,7 +143,8 @@ pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_proto::mod
     let names: BTreeSet<_> = files.iter().map(|file| (file.kind, &file.annotations.name)).collect();
     let absent = wanted.files.iter().filter(|file| !file.has_content && !names.contains(&(file.kind, &file.name)));
     let files = absent.map(|file| {
-        let (word, name) = (file.kind.word(), &file.name);
+        let word = file.kind.word();
+        let name = &file.name;
         (
             name,
             format!(

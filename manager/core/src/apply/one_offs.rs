@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::Condition;
-use skep_proto::model::stack::plan::{Difference, Plan, Step};
+use skep_proto::model::stack::plan::{Difference, Plan, PlanStep};
 use skep_proto::model::stack::revision::{Revision, newer_secrets};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::directives::LifeCycle;
@@ -13,12 +12,13 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState};
 
 use crate::apply::plan::Observed;
+use crate::view::View;
 
 /// Adds steps that run one-offs and pre-deploy steps again. A comparison of specs does not find them, because their
 /// specs are unchanged.
-pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &dyn ClusterState) {
+pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &View) {
     if wanted.is_rollback {
-        let notes = Vec::from_iter(plan.steps.iter().filter_map(|step| older_secrets(step, observed)));
+        let notes: Vec<_> = plan.steps.iter().filter_map(|step| older_secrets(step, observed)).collect();
         plan.notes.extend(notes);
         return;
     }
@@ -27,9 +27,11 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
     let waiting = wanted.services.keys().filter_map(|name| state.service_named(name));
     let waiting = waiting.filter(|service| service.clearance.is_some_and(|own| !own.is_cleared));
     let changed = plan.written().map(|(_, spec)| spec.clone());
-    let needed = awaited_one_offs(&Vec::from_iter(changed.chain(waiting.map(|service| service.spec.clone()))));
-    let (mut again, stack, all) = (Vec::new(), state.stack(&wanted.name).unwrap_or_default(), specs(wanted));
-    let run_once = BTreeSet::from_iter(one_offs(&all).map(|spec| &spec.annotations.name));
+    let needed = awaited_one_offs(&changed.chain(waiting.map(|service| service.spec.clone())).collect::<Vec<_>>());
+    let mut again = Vec::new();
+    let stack = state.stack(&wanted.name).unwrap_or_default();
+    let all = specs(wanted);
+    let run_once: BTreeSet<_> = one_offs(&all).map(|spec| &spec.annotations.name).collect();
     for (name, seen) in observed.services.iter().filter(|(name, _)| wanted.services.contains_key(*name)) {
         let Some(service) = state.service_named(name) else { continue };
         let step_has_failed = service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run.has_failed);
@@ -46,9 +48,10 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
             () => continue,
         };
         if !is_written(plan, name) {
-            let (mut spec, mut difference) = (seen.spec.clone(), Box::new(Difference::none(&seen.spec)));
+            let mut spec = seen.spec.clone();
+            let mut difference = Box::new(Difference::none(&seen.spec));
             difference.force(&mut spec, service.spec.task.force_update);
-            again.push(Step::ChangeService {
+            again.push(PlanStep::ChangeService {
                 name: name.clone(),
                 id: seen.id.clone(),
                 version: seen.version,
@@ -59,8 +62,8 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
             plan.notes.push(format!("service {name}: {why}"));
         }
     }
-    let is_later = |step: &Step| !matches!(step, Step::MakeNetwork { .. } | Step::MakeFile { .. });
-    let is_service = |step: &Step| matches!(step, Step::MakeService { .. } | Step::ChangeService { .. });
+    let is_later = |step: &PlanStep| !matches!(step, PlanStep::MakeNetwork { .. } | PlanStep::MakeFile { .. });
+    let is_service = |step: &PlanStep| matches!(step, PlanStep::MakeService { .. } | PlanStep::ChangeService { .. });
     let at = plan.steps.iter().position(is_service).or_else(|| plan.steps.iter().position(is_later));
     let at = at.unwrap_or(plan.steps.len());
     plan.steps.splice(at..at, again);
@@ -83,17 +86,17 @@ fn one_offs(specs: &[ServiceSpec]) -> impl Iterator<Item = &ServiceSpec> {
     })
 }
 
-fn states(service: &Service, state: &dyn ClusterState) -> Vec<TaskState> {
+fn states(service: &Service, state: &View) -> Vec<TaskState> {
     let tasks = state.tasks_of(service.id).into_iter().filter(|task| task.desired <= TaskState::Running);
     tasks.filter(|task| task.spec_version == service.iteration()).map(|task| task.status.state).collect()
 }
 
-fn has_given_up(service: &Service, state: &dyn ClusterState) -> bool {
+fn has_given_up(service: &Service, state: &View) -> bool {
     let states = states(service, state);
     states.iter().all(|state| state.is_terminal()) && states.iter().any(|state| *state != TaskState::Complete)
 }
 
-pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
+pub fn has_completed(service: &Service, state: &View) -> bool {
     let states = states(service, state);
     service.clearance.is_some_and(|own| own.has_completed)
         || (!states.is_empty() && states.iter().all(|state| *state == TaskState::Complete))
@@ -102,7 +105,7 @@ pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
 /// Returns the wanted specs with the restart policy that each gets in the cluster. In `wanted`, a service without a
 /// `restart` key still has Swarm's default policy.
 fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
-    let mut specs = Vec::from_iter(wanted.services.values().cloned());
+    let mut specs: Vec<_> = wanted.services.values().cloned().collect();
     for spec in specs.iter_mut().filter(|spec| !spec.is_exposed()) {
         if wanted.directives.life_cycles.get(&spec.annotations.name) == Some(&LifeCycle::ComposeDefault) {
             spec.task.restart.get_or_insert_default().condition = RestartCondition::None;
@@ -112,12 +115,12 @@ fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
 }
 
 /// For [`Revision::completed_before`]: the one-offs of the last revision that have completed.
-pub fn completed(last: Option<&Revision>, state: &dyn ClusterState) -> Option<BTreeSet<String>> {
+pub fn completed(last: Option<&Revision>, state: &View) -> Option<BTreeSet<String>> {
     Some(completed_of(&last?.wanted, state))
 }
 
-/// See [`ClusterState::completed_one_offs`].
-pub fn completed_of(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
+/// The services of a stack that run once for each change, and have completed.
+pub fn completed_of(wanted: &Wanted, state: &View) -> BTreeSet<String> {
     let specs = specs(wanted);
     let names = one_offs(&specs).map(|spec| spec.annotations.name.clone());
     names.filter(|name| state.service_named(name).is_some_and(|found| has_completed(&found, state))).collect()
@@ -146,7 +149,7 @@ pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<St
 }
 
 /// Whether a client can wait for tasks of the service. `completed` are the [`restored_one_offs`].
-pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: &dyn ClusterState) -> bool {
+pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: &View) -> bool {
     if completed.contains(name) {
         return false;
     }
@@ -156,7 +159,7 @@ pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: 
     };
     let is_job = service.spec.mode.is_job();
     plan.steps.iter().any(|step| {
-        matches!(step, Step::ChangeService { name: own, difference, .. } if own == name && (is_job || difference.is_of_task()))
+        matches!(step, PlanStep::ChangeService { name: own, difference, .. } if own == name && (is_job || difference.is_of_task()))
     })
 }
 
@@ -169,10 +172,10 @@ fn without_resolved(spec: &ServiceSpec) -> ServiceSpec {
     spec.canonical()
 }
 
-fn older_secrets(step: &Step, observed: &Observed) -> Option<String> {
-    let Step::ChangeService { name, spec, .. } = step else { return None };
+fn older_secrets(step: &PlanStep, observed: &Observed) -> Option<String> {
+    let PlanStep::ChangeService { name, spec, .. } = step else { return None };
     let all = newer_secrets(spec, &observed.services.get(name)?.spec);
-    let pairs = Vec::from_iter(all.iter().map(|(old, today)| format!("{old} in place of {today}"))).join(", ");
+    let pairs = all.iter().map(|(old, today)| format!("{old} in place of {today}")).collect::<Vec<_>>().join(", ");
     (!all.is_empty()).then(|| {
         format!("service {name} gets an older secret again ({pairs}); --keep-secrets keeps the current secrets")
     })

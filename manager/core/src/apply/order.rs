@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::{Change, Restore};
+use crate::apply::{ApplyChange, Restore};
 
 /// Marks the services of a rollback, and puts each service after its dependencies. Otherwise the old spec of a
 /// dependency might satisfy a condition of the new spec. Services with pre-deploy steps come as early as possible, so
 /// that their steps exist when the services that wait for them are written.
-pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<String>) {
-    for services in changes.chunk_by_mut(Change::is_like).filter(|alike| alike[0].service().is_some()) {
+pub fn prepare(changes: &mut [ApplyChange], is_rollback: bool, completed: &BTreeSet<String>) {
+    for services in changes.chunk_by_mut(ApplyChange::is_like).filter(|alike| alike[0].service().is_some()) {
         let depths =
             depths(services.iter().map(|one| (one.name.clone(), one.dependencies().cloned().collect())).collect());
         services.sort_by_key(|one| depths.get(&one.name).copied().unwrap_or(usize::MAX));
@@ -29,21 +29,25 @@ pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<S
 
 /// The length of the longest chain of dependencies below each service. Services in a cycle get no entry.
 fn depths(waits: BTreeMap<String, Vec<String>>) -> BTreeMap<String, usize> {
-    let (mut left, mut waited) = (BTreeMap::new(), BTreeMap::<&String, Vec<&String>>::new());
+    let mut left = BTreeMap::new();
+    let mut waited = BTreeMap::<&String, Vec<&String>>::new();
     for (name, others) in &waits {
-        let others = Vec::from_iter(others.iter().filter(|other| waits.contains_key(*other)));
+        let others: Vec<_> = others.iter().filter(|other| waits.contains_key(*other)).collect();
         left.insert(name, others.len());
         others.into_iter().for_each(|other| waited.entry(other).or_default().push(name));
     }
-    let mut level = Vec::from_iter(left.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name));
-    let (mut depths, mut depth) = (BTreeMap::new(), 0);
+    let mut level: Vec<_> = left.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name).collect();
+    let mut depths = BTreeMap::new();
+    let mut depth = 0;
     while !level.is_empty() {
         for name in std::mem::take(&mut level) {
             depths.insert(name.clone(), depth);
             for other in waited.remove(name).unwrap_or_default() {
                 let count = left.entry(other).or_insert(1);
                 *count -= 1;
-                level.extend((*count == 0).then_some(other));
+                if *count == 0 {
+                    level.push(other);
+                }
             }
         }
         depth += 1;

@@ -141,7 +141,7 @@ impl ClusterView for State {
     }
 
     fn tasks_without_service(&self) -> Vec<TaskFacts> {
-        self.attachments_of_containers().map(|(handle, row, _)| facts(self, handle, row)).collect()
+        self.attachments_of_containers().map(|one| facts(self, one.handle, one.row)).collect()
     }
 
     fn service_as_of(&self, key: SpecKey) -> Option<Arc<Service>> {
@@ -158,7 +158,8 @@ impl ClusterView for State {
         if current.spec.has_routes() && !route::has_any(&service_labels) && !is_step {
             service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());
         }
-        let (mut task, logins) = ((*shared.task).clone(), Logins::of(self.document_at(&Logins::path()).as_deref()));
+        let mut task = (*shared.task).clone();
+        let logins = Logins::of(self.document_at(&Logins::path()).as_deref());
         for container in &mut task.containers {
             container.registry_auth =
                 logins.for_image(&service_labels, &container.image, container.registry_auth.take());

@@ -8,6 +8,7 @@ use skep_proto::model::traffic::Tally;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskState, Timestamp};
 
 use super::Input;
+use super::measurements::Tallies;
 use crate::orchestrator::in_place;
 use crate::orchestrator::{self, clearance};
 use crate::store::{State, TaskRow};
@@ -31,8 +32,8 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
         })
         .count()
     };
-    let (present, earlier) =
-        (running(service.spec_version), service.previous.as_ref().map(|p| running(p.spec_version)));
+    let present = running(service.spec_version);
+    let earlier = service.previous.as_ref().map(|p| running(p.spec_version));
     let rules = CanaryRules::of(spec);
     let undoes_failures = service.spec.update.as_ref().is_some_and(|u| u.failure_action == FailureAction::Rollback);
     // The target of a rollback stays the spec that has proved itself.
@@ -52,7 +53,8 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
     }
     if is_new && !is_rollback {
         let previous = service.previous.as_ref().map(|previous| previous.spec_version);
-        let (stable, now) = (service.canary.map(|canary| canary.stable).or(previous), state.now());
+        let stable = service.canary.map(|canary| canary.stable).or(previous);
+        let now = state.now();
         service.canary = rules.and(stable).map(|stable| Canary { stable, began: now, step: 0, since: now });
     }
 }
@@ -80,7 +82,7 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
                 || in_place::has_failed(input.state, *handle, row)
                 || in_place::has_no_process(input.state, *handle))
     };
-    let (old, new) = measured.tallies(canary.began);
+    let Tallies { old, new } = measured.tallies(canary.began);
     let counts = format!("{} of {} requests, before {} of {}", new.failures, new.requests, old.failures, old.requests);
     let ended = input.state.rows_of_service(input.reference).find(has_failed);
     let ended = ended.map(|(_, row)| format!("canary task {} has ended", row.id));

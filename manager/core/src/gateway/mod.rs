@@ -1,4 +1,14 @@
 //! The managers' part of the gateway: what nodes are sent for it, and when its hosts need certificates.
+//!
+//! 1. [`check`] and [`check_settings`] refuse routes and settings that the cluster cannot serve.
+//! 2. [`orders`] derives what a node's gateway is sent: its settings, the routes and the certificates.
+//! 3. [`renewal`] names the next step for a host's certificate. The leader takes that step, and stores its result.
+//! 4. [`status`] describes routes and certificates for clients.
+//!
+//! Guarantees:
+//! - Nothing here contacts an authority or a DNS server. An open order and the time of the next attempt are in the
+//!   host's record, so a new leader continues from them.
+//! - Renewal leaves an unreadable record alone, because it may hold a key that is in use.
 
 pub mod dns;
 mod error;
@@ -53,7 +63,9 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), G
         http_port, https_port, nodes, trusted_proxies, acme_directory, acme_email, acme_root, ..
     } = settings;
     nodes.iter().try_for_each(|text| constraint::parse(text).map(drop))?;
-    settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
+    if let Some(own) = &settings.dns {
+        dns::check(own, state)?;
+    }
     check_domain(&settings.domain)?;
     way_in::check(settings, state)?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());

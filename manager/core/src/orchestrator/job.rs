@@ -73,9 +73,9 @@ fn earlier_runs(input: &Input<'_>, env: &mut Env<'_>, plan: &mut Plan) {
             Verdict::Replace { at, restarts } => {
                 let start = Start::not_before(at, env.now);
                 let Some((_, row)) = slot.tasks().next() else { continue };
-                let creation = match row.node.filter(|_| row.slot == 0) {
-                    Some(node) => Creation::on_node(node, start, restarts),
-                    None => Creation::in_slot(row.slot, start, restarts),
+                let creation = match row.node {
+                    Some(node) if row.slot == 0 => Creation::on_node(node, start, restarts),
+                    _ => Creation::in_slot(row.slot, start, restarts),
                 };
                 plan.groups.push(slot.replace(input.create(creation, env)));
             }
@@ -148,7 +148,8 @@ fn replicated(input: &Input<'_>, max_concurrent: u64, completions: u64, env: &mu
     for slot in slots.split_off(&wanted.saturating_add(1)).into_values() {
         plan.groups.extend(slot.tasks().filter_map(|(handle, row)| remove(handle, row)).map(Group::of));
     }
-    let (mut active, mut empty) = (0, Vec::new());
+    let mut active = 0;
+    let mut empty = Vec::new();
     for number in 1..=wanted {
         let slot = slots.remove(&number).unwrap_or_default();
         input.start_ready(&slot, env, &mut plan);

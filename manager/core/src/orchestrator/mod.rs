@@ -1,9 +1,21 @@
 //! Decides which tasks a service has: the desired number, with the spec in force, and a replacement for each task that
 //! exits.
 //!
-//! [`plan`] decides for one service. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts
-//! as a slot of a global service. The number of slots and the pace of an update are decided over all slots
-//! (`replicated`, `global`, [`job`], `update`, and `paced` for the workloads of Kubernetes).
+//! [`plan`] decides for one service, in this order:
+//!
+//! 1. A removed service loses its tasks, and then its record.
+//! 2. After a failover of its data, the stack is rebooted (`reboot`).
+//! 3. A new spec waits for its dependencies and its pre-deploy steps (`clearance`). Meanwhile, a service that is not a
+//!    job keeps the tasks of its previous spec.
+//! 4. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts as a slot of a global service.
+//! 5. The number of slots and the pace of an update are decided over all slots (`replicated`, `global`, [`job`],
+//!    `update`, and `paced` for the workloads of Kubernetes).
+//!
+//! Guarantees:
+//! - The desired state of a task only moves forward.
+//! - A new task names the newest task of its slot. The store refuses it if the slot has got another task since, so a
+//!   plan on an older state cannot fill a slot twice.
+//! - Each wait is computed from the state and the present time, so a new leader continues it.
 
 pub mod clearance;
 pub mod departure;
@@ -105,7 +117,7 @@ impl Planner for Orchestrator {
         let message = format!("update paused: the orchestrator failed, which is a defect of skep: {defect}");
         let is_new = |service: &&Arc<Service>| service.update_status.as_ref().is_none_or(|old| old.message != message);
         let service = state.services().at(key).filter(is_new);
-        Vec::from_iter(service.map(|s| update::set_status(s, UpdateState::Paused, &message, state.now(), None)))
+        service.map(|s| update::set_status(s, UpdateState::Paused, &message, state.now(), None)).into_iter().collect()
     }
 }
 
@@ -165,8 +177,8 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     if !plan.groups.is_empty() {
         return plan;
     }
-    let previous = service.previous.as_ref().filter(|_| is_held && service.clearance.is_some());
-    let previous = previous.filter(|_| !service.spec.mode.is_job());
+    let keeps_previous = is_held && service.clearance.is_some() && !service.spec.mode.is_job();
+    let previous = if keeps_previous { service.previous.as_ref() } else { None };
     match previous.and_then(|previous| state.spec(reference, previous.spec_version)) {
         // A one-off that a rollback has restored must not run now.
         Some(previous) if previous.tasks == 0 && !is_always_restarted(&previous.task) => return plan,
@@ -184,7 +196,9 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         ServiceMode::Global => global::plan(&input, env),
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job::plan(&input, env),
     };
-    of_tasks.recheck_at.into_iter().for_each(|at| plan.recheck(at));
+    if let Some(at) = of_tasks.recheck_at {
+        plan.recheck(at);
+    }
     Plan { groups: of_tasks.groups, ..plan }
 }
 
@@ -268,7 +282,11 @@ impl<'a> Input<'a> {
         let rows = self.state.rows_of_service(self.reference).map(|(_, row)| row);
         let since = rows.filter(|row| row.is_live() && row.desired == TaskState::Ready).map(|row| row.created_ms).min();
         let until = since.map(|since| Timestamp(since).after(dependency::RESTART_WAIT));
-        until.into_iter().filter(|until| *until > now).for_each(|until| plan.recheck(until));
+        if let Some(until) = until
+            && until > now
+        {
+            plan.recheck(until);
+        }
         until.is_none_or(|until| until > now)
     }
 
@@ -296,7 +314,10 @@ impl<'a> Input<'a> {
     }
 
     fn stable_version(&self) -> Option<u64> {
-        let stable = self.service.canary.filter(|_| !self.is_previous)?.stable;
+        if self.is_previous {
+            return None;
+        }
+        let stable = self.service.canary?.stable;
         self.state.spec(self.reference, stable).map(|_| stable)
     }
 

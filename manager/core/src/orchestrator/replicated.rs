@@ -23,9 +23,11 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
     let mut kept = budget::kept(input.state, input.reference);
     kept.extend(in_place::kept(input));
-    let (mut holds, mut held) = (Holds::new(input, &kept), BTreeMap::new());
+    let mut holds = Holds::new(input, &kept);
+    let mut held = BTreeMap::new();
     let members = Order::of(&input.service.spec).members;
-    let (surges, mut vacated) = (paced::surges(input), BTreeMap::new());
+    let surges = paced::surges(input);
+    let mut vacated = BTreeMap::new();
     // A member never runs twice.
     let mut still_running = BTreeSet::new();
     for (number, slot) in Slot::all(input.state, input.reference) {
@@ -37,7 +39,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         }
         let verdict = slot.judge_keeping(input.state, env.now, &kept);
         if !surges {
-            held.insert(number, start_or_hold(input, &mut holds, (number, &slot), env, &mut plan));
+            held.insert(number, start_or_hold(input, &mut holds, number, &slot, env, &mut plan));
         }
         if verdict == Verdict::Empty {
             vacated.insert(number, slot);
@@ -48,18 +50,17 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
 
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     let highest = u32::try_from(replicas).unwrap_or(u32::MAX);
-    let (surplus, waiting) = match members {
+    let surplus = match members {
         Some(members) => members::surplus(input, members, &judged, highest),
         None => {
             let count = judged.len().saturating_sub(wanted);
-            (
-                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(input, &judged, count)),
-                Vec::new(),
-            )
+            let now =
+                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(input, &judged, count));
+            members::Surplus { now, later: Vec::new() }
         }
     };
-    judged.retain(|number, _| !waiting.contains(number));
-    for number in surplus {
+    judged.retain(|number, _| !surplus.later.contains(number));
+    for number in surplus.now {
         if let Some((_, slot)) = judged.remove(&number) {
             let changes: Vec<Change> = slot.tasks().filter_map(|(handle, row)| remove(handle, row)).collect();
             plan.groups.push(changes.into());
@@ -71,8 +72,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     };
     for number in missing {
         let start = if still_running.contains(&number) { Start::AfterOthers } else { Start::Now };
-        let (slot, creation) =
-            (vacated.remove(&number).unwrap_or_default(), Creation::in_slot(number, start, Vec::new()));
+        let slot = vacated.remove(&number).unwrap_or_default();
+        let creation = Creation::in_slot(number, start, Vec::new());
         plan.groups.push(Group::of(input.create_serving(&slot, creation, env)));
     }
 
@@ -83,7 +84,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let mut tended = Tended::default();
     for (number, (verdict, slot)) in judged {
         let hold = held.remove(&number).unwrap_or(Hold::None);
-        tended.add(input, (number, slot), (verdict, hold), still_running.contains(&number), env, &mut plan);
+        let waits = still_running.contains(&number);
+        tended.add(input, JudgedSlot { number, slot, verdict, hold, waits }, env, &mut plan);
     }
     let Tended { occupied, replaced, .. } = tended;
     update::plan(input, &occupied, replaced, env, &mut plan);
@@ -97,7 +99,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
 pub(super) fn start_or_hold(
     input: &Input<'_>,
     holds: &mut Holds<'_>,
-    (number, slot): (u32, &Slot<'_>),
+    number: u32,
+    slot: &Slot<'_>,
     env: &Env<'_>,
     plan: &mut Plan,
 ) -> Hold {
@@ -106,6 +109,16 @@ pub(super) fn start_or_hold(
         input.start_ready(slot, env, plan);
     }
     hold
+}
+
+/// A slot that stays, and what was decided about it.
+pub(super) struct JudgedSlot<'a> {
+    pub number: u32,
+    pub slot: Slot<'a>,
+    pub verdict: Verdict,
+    pub hold: Hold,
+    /// A replacement starts only after the old task has exited.
+    pub waits: bool,
 }
 
 /// The slots that stay.
@@ -119,16 +132,9 @@ pub(super) struct Tended<'a> {
 }
 
 impl<'a> Tended<'a> {
-    /// Replaces the slot's task if necessary. With `waits`, the replacement starts only after the old task has exited.
-    pub fn add(
-        &mut self,
-        input: &Input<'_>,
-        (number, slot): (u32, Slot<'a>),
-        (verdict, hold): (Verdict, Hold),
-        waits: bool,
-        env: &mut Env<'_>,
-        plan: &mut Plan,
-    ) {
+    /// Replaces the slot's task if necessary.
+    pub fn add(&mut self, input: &Input<'_>, judged: JudgedSlot<'a>, env: &mut Env<'_>, plan: &mut Plan) {
+        let JudgedSlot { number, slot, verdict, hold, waits } = judged;
         let order = Order::of(&input.service.spec);
         // The new spec may succeed where the old one failed. During a surge, the rollout itself decides when the slot
         // gets the new spec.
@@ -188,7 +194,8 @@ fn removal_order_with_data(
     judged: &BTreeMap<u32, (Verdict, Slot<'_>)>,
     count: usize,
 ) -> Option<Vec<u32>> {
-    let (state, service) = (input.state, input.service);
+    let state = input.state;
+    let service = input.service;
     if count == 0 || !mounts::needs_any(service) {
         return None;
     }
@@ -196,9 +203,9 @@ fn removal_order_with_data(
         let user = VolumeUser { service: service.spec.annotations.name.clone(), slot };
         let volumes = mounts::of_slot(&service.spec.task, service, slot);
         let records = volumes.iter().flat_map(|volume| state.volumes_named(&volume.name));
-        Vec::from_iter(records.filter(|record| record.users.contains(&user)).map(|record| record.id))
+        records.filter(|record| record.users.contains(&user)).map(|record| record.id).collect::<Vec<_>>()
     };
-    let mut slots = Vec::from_iter(judged.keys().map(|number| (copies(*number), *number)));
+    let mut slots: Vec<_> = judged.keys().map(|number| (copies(*number), *number)).collect();
     let differ = slots.iter().any(|(copies, _)| *copies != slots[0].0);
     slots.sort_by_key(|(copies, number)| (!copies.is_empty(), Reverse(*number)));
     differ.then(|| slots.into_iter().take(count).map(|(_, number)| number).collect())

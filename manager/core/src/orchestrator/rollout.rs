@@ -2,18 +2,51 @@
 
 use std::collections::BTreeMap;
 
-use skep_cluster::state::Rollout;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, pre_deploy};
+use skep_proto::model::{Service, ServiceMode, TaskId, TaskState, Timestamp, pre_deploy};
 
 use super::dependency::{self, FAILURES};
 use super::restart::Decision;
 use super::{MustMove, in_place, must_move, slot, update_failure};
 use crate::store::{State, TaskRow};
 
+/// How far the tasks of a service's spec in force have come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rollout {
+    /// Slots.
+    pub wanted: u64,
+    /// Slots whose task runs or has completed. Those of a job or a migration must have completed.
+    pub ready: u64,
+    /// When the last of them became ready.
+    pub ready_at: Timestamp,
+    /// The last change of a task that is not in a loop of restarts.
+    pub changed_at: Timestamp,
+    /// A task of this spec may have run its program, also on a node that is lost.
+    pub has_started: bool,
+    /// A task with data is alive, but late or unhealthy. It is left running.
+    pub may_be_converting: bool,
+    /// Something takes its time without an error: a pull, a start, a job, a migration, the move of a volume.
+    pub is_busy: bool,
+    /// The last failure of a slot that keeps failing.
+    pub looping_at: Option<Timestamp>,
+    /// The restart policy allows a slot no further attempt.
+    pub has_given_up: bool,
+    /// Tasks exit with 0, and are started again.
+    pub restarts_after_success: bool,
+    /// The newest failed task of this spec, unless its slot is ready.
+    pub failed: Option<TaskId>,
+    /// The newest failed task of any spec, and when it failed.
+    pub last_failure: Option<(Timestamp, TaskId)>,
+    /// A live task that is not ready.
+    pub waiting: Option<TaskId>,
+    /// A migration of an earlier spec, which is left to end.
+    pub earlier_migration: Option<TaskId>,
+}
+
 pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
-    let (mut rollout, mut slots) = (Rollout::default(), BTreeMap::<u32, Vec<_>>::new());
+    let mut rollout = Rollout::default();
+    let mut slots = BTreeMap::<u32, Vec<_>>::new();
     let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
     for (handle, row) in rows.filter(|(_, row)| row.desired != TaskState::Remove) {
         if restarts(state, handle) + state.in_place(handle).map_or(0, |status| status.ends()) < FAILURES {
@@ -38,7 +71,7 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
             rollout.earlier_migration = Some(row.id);
         }
         rollout.is_busy |=
-            row.is_live() && !in_place::has_no_process(state, handle) && is_busy(state, service, (handle, row));
+            row.is_live() && !in_place::has_no_process(state, handle) && is_busy(state, service, handle, row);
         if row.spec_version == service.iteration() {
             slots.entry(row.slot_key()).or_default().push((handle, row));
         }
@@ -59,7 +92,8 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
 
 fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u32, &TaskRow)], now: Timestamp) {
     let policy = service.spec.task.restart.clone().unwrap_or_default();
-    let (all, is_job) = (|| rows.iter().map(|(_, row)| *row), service.spec.mode.is_job());
+    let all = || rows.iter().map(|(_, row)| *row);
+    let is_job = service.spec.mode.is_job();
     let is_complete = |row: &TaskRow| row.state == TaskState::Complete;
     rollout.restarts_after_success |= !is_job && policy.condition == RestartCondition::Any && all().any(is_complete);
     let must_complete = is_job || dependency::is_migration(state, service);
@@ -113,7 +147,7 @@ fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u3
     }
 }
 
-fn is_busy(state: &State, service: &Service, (handle, row): (u32, &TaskRow)) -> bool {
+fn is_busy(state: &State, service: &Service, handle: u32, row: &TaskRow) -> bool {
     match (state.reason(handle), row.state) {
         (Some(reason), _) => reason.is_volume_in_transit(),
         (None, TaskState::Running) => {

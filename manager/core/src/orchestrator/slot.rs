@@ -108,7 +108,7 @@ impl<'a> Slot<'a> {
 
     /// Like [`Self::judge`], but the `kept` tasks stay on their nodes.
     pub(super) fn judge_keeping(&self, state: &State, now: Timestamp, kept: &Kept) -> Verdict {
-        let must_move = |state, row: &TaskRow| must_move(state, row).filter(|_| !kept.contains_key(&row.id));
+        let must_move = |state, row: &TaskRow| if kept.contains_key(&row.id) { None } else { must_move(state, row) };
         let mut live: Vec<(u32, &TaskRow)> = self.tasks().filter(|(_, row)| row.is_live()).collect();
         live.sort_by_key(|(handle, row)| (row.created_index, *handle));
         // During an update, the node of the next task may be lost or drained while the present task still runs.
@@ -149,7 +149,8 @@ impl<'a> Slot<'a> {
     /// Starts the prepared tasks whose start time has come, or whose slot's other tasks have stopped. Also returns when
     /// the next task is due.
     pub fn start_ready(&self, state: &State, now: Timestamp) -> (Vec<Change>, Option<Timestamp>) {
-        let (mut starts, mut next) = (Vec::new(), None);
+        let mut starts = Vec::new();
+        let mut next = None;
         for (handle, row) in self.tasks().filter(|(_, row)| row.desired == TaskState::Ready && row.is_live()) {
             let start_ms = state.extra(handle).map_or(0, |e| e.start_ms);
             let is_member = holder::is_member(state, row);

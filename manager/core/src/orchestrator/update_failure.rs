@@ -16,11 +16,12 @@ use skep_proto::model::{Service, TaskState, Timestamp};
 use super::{Input, in_place, warm_up};
 use crate::store::{State, TaskRow};
 
-pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &UpdateConfig) -> bool {
+pub(super) fn fails(input: &Input<'_>, handle: u32, row: &TaskRow, config: &UpdateConfig) -> bool {
     let Input { state, service, .. } = *input;
     let is_excused = |at| config.is_of_apply() && warm_up::excuses_crash(state, service, at);
     if matches!(row.state, TaskState::Failed | TaskState::Rejected) {
-        let (ended, started) = (Timestamp(row.status_ms), state.extra(handle).map_or(0, |extra| extra.started_ms));
+        let ended = Timestamp(row.status_ms);
+        let started = state.extra(handle).map_or(0, |extra| extra.started_ms);
         let is_early = started == 0 || ended.since(Timestamp(started)) <= config.monitor;
         let is_replaced = row.state == TaskState::Failed
             && !service.spec.task.restarts_in_place

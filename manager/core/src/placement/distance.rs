@@ -10,17 +10,16 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::state::CrowdedMember;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, Workload};
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::kube::placement::{self, WeightedTerm};
 use skep_proto::model::volume::VolumeUser;
-use skep_proto::model::{Labels, NodeId, Service, ServiceMode, Timestamp};
+use skep_proto::model::{Labels, NodeId, Service, ServiceId, ServiceMode, Timestamp};
 
 use super::targets::Targets;
 use super::{holder, mounts};
-use crate::pods;
+use crate::pods::{self, WorkloadPosition};
 use crate::store::{ServiceRef, State, TaskRow};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -37,8 +36,7 @@ pub(crate) struct Pod {
 pub(crate) struct Distance<'a> {
     state: &'a State,
     namespaces: Vec<Namespace>,
-    /// The positions of the namespace and of the workload in it.
-    workloads: BTreeMap<ServiceRef, (usize, usize)>,
+    workloads: BTreeMap<ServiceRef, WorkloadPosition>,
     /// Pods that are on their way to a node.
     expected: Vec<(Pod, NodeId)>,
 }
@@ -63,12 +61,14 @@ fn is_member(service: &Service) -> bool {
 
 impl<'a> Distance<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
-        let namespaces = Vec::from_iter(pods::namespaces(state));
+        let namespaces: Vec<_> = pods::namespaces(state).collect();
         let mut workloads = BTreeMap::new();
         for (outer, namespace) in namespaces.iter().enumerate() {
             for (inner, workload) in namespace.workloads.iter().enumerate() {
                 let service = state.services().named(&workload.service).filter(|service| !service.pending_delete);
-                workloads.extend(service.and_then(|own| Some((state.services().reference(own.id)?, (outer, inner)))));
+                if let Some(reference) = service.and_then(|own| state.services().reference(own.id)) {
+                    workloads.insert(reference, WorkloadPosition { namespace: outer, workload: inner });
+                }
             }
         }
         Self { state, namespaces, workloads, expected: Vec::new() }
@@ -85,13 +85,17 @@ impl<'a> Distance<'a> {
     }
 
     pub(crate) fn avoided_by(&self, pod: Pod) -> Avoided {
-        let (state, mut avoided) = (self.state, Avoided::default());
+        let state = self.state;
+        let mut avoided = Avoided::default();
         let Some(own) = state.services().lookup(pod.service) else { return avoided };
         let volumes = |service: &Service, slot| mounts::of_slot(&service.spec.task, service, slot);
         let own_volumes = volumes(own, pod.slot);
         for reference in self.workloads.keys().copied() {
             let terms = self.terms(pod.service, reference);
-            let Some(other) = state.services().lookup(reference).filter(|_| !terms.is_empty()) else { continue };
+            if terms.is_empty() {
+                continue;
+            }
+            let Some(other) = state.services().lookup(reference) else { continue };
             for (peer, id) in self.places(reference, other).into_iter().filter(|(peer, _)| *peer != pod) {
                 let Some(node) = state.nodes().get(id) else { continue };
                 let labels = placement::labels(node);
@@ -131,22 +135,25 @@ impl<'a> Distance<'a> {
     }
 
     fn workload(&self, service: ServiceRef) -> Option<(&Namespace, &Workload)> {
-        let (outer, inner) = *self.workloads.get(&service)?;
-        Some((&self.namespaces[outer], &self.namespaces[outer].workloads[inner]))
+        let position = self.workloads.get(&service)?;
+        let namespace = &self.namespaces[position.namespace];
+        Some((namespace, &namespace.workloads[position.workload]))
     }
 
     /// Returns the nodes of a service's pods. A member counts as being on the node that has or is getting its volume,
     /// even between two of its tasks.
     fn places(&self, reference: ServiceRef, service: &Service) -> BTreeSet<(Pod, NodeId)> {
         let state = self.state;
-        let mut places = BTreeSet::from_iter(self.expected.iter().copied().filter(|(pod, _)| pod.service == reference));
+        let mut places: BTreeSet<_> =
+            self.expected.iter().copied().filter(|(pod, _)| pod.service == reference).collect();
         let members = match service.spec.mode {
             ServiceMode::Replicated { replicas } if is_member(service) => replicas,
             _ => 0,
         };
         for (_, row) in state.rows_of_service(reference).filter(|(_, row)| !row.is_step()) {
             let home = if u64::from(row.slot) <= members { home(state, service, row.slot) } else { None };
-            let own = row.node.filter(|_| row.is_live() && row.occupies_node()).and_then(|at| state.nodes().lookup(at));
+            let is_placed = row.is_live() && row.occupies_node();
+            let own = if is_placed { row.node.and_then(|at| state.nodes().lookup(at)) } else { None };
             let node = home.map(|(_, node)| node).or(own.map(|node| node.id));
             places.extend(node.map(|node| (Pod { service: reference, slot: row.slot }, node)));
         }
@@ -178,7 +185,23 @@ impl Avoided {
     }
 }
 
-/// See [`skep_cluster::state::ClusterState::crowded_members`]. It returns one member of a service at most.
+/// A member on the node of another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CrowdedMember {
+    pub service: ServiceId,
+    pub namespace: String,
+    /// The names of the two: of a StatefulSet's pod, or else of the service.
+    pub name: String,
+    pub beside: String,
+    pub node: NodeId,
+    /// A node without members that can take it.
+    pub free: NodeId,
+    /// A volume that it would follow there.
+    pub volume: Option<String>,
+    pub since: Timestamp,
+}
+
+/// See [`crate::view::View::crowded_members`]. It returns one member of a service at most.
 pub fn crowded(state: &State) -> Vec<CrowdedMember> {
     let services = state.services().iter().filter(|(_, one)| !one.pending_delete && concerns(one) && is_member(one));
     let mut on_nodes = BTreeMap::<_, Vec<&TaskRow>>::new();
@@ -188,16 +211,18 @@ pub fn crowded(state: &State) -> Vec<CrowdedMember> {
         }
     }
     // The newest task arrived last on its node, so it is the one that should leave.
-    let mut rows = Vec::from_iter(on_nodes.into_values().filter(|rows| rows.len() > 1).flatten());
+    let mut rows: Vec<_> = on_nodes.into_values().filter(|rows| rows.len() > 1).flatten().collect();
     if rows.is_empty() {
         return Vec::new();
     }
     rows.sort_by_key(|row| std::cmp::Reverse((row.created_index, row.slot)));
-    let (distance, mut targets) = (Distance::of(state), None);
+    let distance = Distance::of(state);
+    let mut targets = None;
     let mut named = BTreeSet::new();
     let crowded = |row: &TaskRow| {
         let pod = Pod { service: row.service.filter(|service| !named.contains(service))?, slot: row.slot };
-        let (service, node) = (state.services().lookup(pod.service)?, state.nodes().lookup(row.node?)?.id);
+        let service = state.services().lookup(pod.service)?;
+        let node = state.nodes().lookup(row.node?)?.id;
         let home = home(state, service, row.slot);
         // Its volume is being moved, or is not recorded yet.
         if home.as_ref().map_or(mounts::has_any(&service.spec.task), |(_, home)| *home != node) {
@@ -205,7 +230,7 @@ pub fn crowded(state: &State) -> Vec<CrowdedMember> {
         }
         let siblings = distance.avoided_by(pod).siblings;
         let beside = *siblings.get(&node)?;
-        let free = Vec::from_iter(state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)));
+        let free: Vec<_> = state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)).collect();
         let free = targets.get_or_insert_with(|| Targets::new(state, state.now())).best(&free, &[pod.service]).ok()?;
         named.extend([pod.service, beside.service]);
         Some(CrowdedMember {

@@ -82,7 +82,8 @@ pub fn explain(
 }
 
 fn moving(state: &State, record: &ClusterVolume) -> Reason {
-    let (volume, owner) = (record.name().to_owned(), record.owner_name.clone());
+    let volume = record.name().to_owned();
+    let owner = record.owner_name.clone();
     if let Some(recovery) = &record.recovery {
         return Reason::VolumeRecovering { volume, is_failover: recovery.origin.is_none() };
     }
@@ -188,9 +189,12 @@ impl Locator {
 
 /// Returns the node on which the apply has found room for all users of a new volume.
 fn home(query: Query<'_>, volume: &TaskVolume) -> Option<NodeRef> {
+    if !volume.is_pinned {
+        return None;
+    }
     // Further replicas that each have their own volume are not part of the group, and are spread over the nodes.
     let is_of_group = |storage: &&ServiceStorage| query.slot == 1 || storage.volumes.contains(&volume.name);
-    let home = mounts::storage(query.service).filter(|_| volume.is_pinned).filter(is_of_group)?.home?;
+    let home = mounts::storage(query.service).filter(is_of_group)?.home?;
     query.state.nodes().reference(home)
 }
 
@@ -288,7 +292,8 @@ fn both(state: &State, first: Location, second: Location) -> Location {
             if !common.is_empty() {
                 return Required { volume, nodes: common };
             }
-            let (nodes, other_nodes) = (names(state, &nodes), names(state, &others));
+            let nodes = names(state, &nodes);
+            let other_nodes = names(state, &others);
             Nowhere(waiting(&volume, VolumeProblem::Split { nodes, other_volume: other.name, other_nodes }))
         }
         (required @ Required { .. }, _) | (_, required @ Required { .. }) => required,

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use skep_cluster::release::{Member, STARTED, StoredRelease};
-use skep_cluster::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
@@ -11,6 +9,7 @@ use skep_proto::model::stack::release::{Cause, Failure, Part};
 
 use super::status::{self, end_of};
 use crate::orchestrator::warm_up::excuses_crash;
+use crate::release::{Member, STARTED, StoredRelease};
 use crate::view::View;
 
 /// How long a service must stay ready, as with Docker's client.
@@ -29,7 +28,8 @@ pub enum Verdict {
 
 /// Judges a release. `since` is the time at which its specs came into force.
 pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp) -> Verdict {
-    let (mut members, began) = (Vec::new(), one.document.meta.created_at);
+    let mut members = Vec::new();
+    let began = one.document.meta.created_at;
     for name in one.release.services.keys() {
         let Some(member) = Member::of(state, name, now) else {
             return Verdict::Failed(Box::new(Failure::new(Cause::Removed, name, String::new())));
@@ -38,13 +38,15 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     }
     // The failure of a one-off is reported only after the other services are judged, so that it does not cut their
     // verdict short.
-    let (mut of_one_off, mut of_waiting, mut others) = (None, None, Vec::new());
+    let mut of_one_off = None;
+    let mut of_waiting = None;
+    let mut others = Vec::new();
     for (member, part) in members.iter().zip(one.release.services.values()) {
-        let Some(cause) = cause(state, member, *part, (since, now)) else {
+        let Some(cause) = cause(state, member, *part, since, now) else {
             others.push(member);
             continue;
         };
-        let failure = failure(state, member, cause, (began, now));
+        let failure = failure(state, member, cause, began, now);
         if one.release.one_offs.contains(member.name()) {
             of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
         } else if failure.task.is_none() {
@@ -67,7 +69,7 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
         return of_one_off.map_or(Verdict::Succeeded, |failure| Verdict::Failed(Box::new(failure)));
     };
     if members.iter().all(|member| is_stalled(member, since, now)) {
-        return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, (began, now))));
+        return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, began, now)));
     }
     // Readiness can mislead: a crashing task is ready for a moment at each attempt, and a canary gets only some of the
     // requests.
@@ -79,7 +81,7 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     if unready.is_some() || members.iter().any(is_doubtful) { Verdict::Pending } else { Verdict::Serving }
 }
 
-fn cause(state: &View, member: &Member, part: Part, (since, now): (Timestamp, Timestamp)) -> Option<Cause> {
+fn cause(state: &View, member: &Member, part: Part, since: Timestamp, now: Timestamp) -> Option<Cause> {
     if member.is_rolled_back() && part != Part::RolledBackBefore {
         Some(Cause::RolledBack)
     } else if member.update() == Some(UpdateState::Paused) {
@@ -113,7 +115,7 @@ pub fn is_stalled(member: &Member, since: Timestamp, now: Timestamp) -> bool {
     !member.rollout.is_busy && now >= since.max(member.rollout.changed_at).after(STALLED).after(pauses)
 }
 
-fn failure(state: &View, member: &Member, cause: Cause, (began, now): (Timestamp, Timestamp)) -> Failure {
+fn failure(state: &View, member: &Member, cause: Cause, began: Timestamp, now: Timestamp) -> Failure {
     let recent = |of: &Member| {
         of.rollout.failed.or(of.rollout.last_failure.filter(|(at, _)| *at >= began).map(|(_, task)| task))
     };

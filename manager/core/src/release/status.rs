@@ -1,7 +1,6 @@
 //! What a client that watches a release is shown.
 
-use skep_cluster::release::{Member, ReleaseStatus, ServiceStatus, StoredRelease};
-use skep_cluster::state::ClusterState;
+use serde::{Deserialize, Serialize};
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
@@ -9,7 +8,51 @@ use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{ContainerId, Task, TaskState, Timestamp};
 
 use super::judge::{Verdict, judge};
+use crate::release::{Member, StoredRelease};
 use crate::view::View;
+
+/// It is sent to clients, so fields may only be added.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReleaseStatus {
+    pub state: State,
+    /// It has no verdict yet, and all its tasks are ready.
+    pub is_serving: bool,
+    pub services: Vec<ServiceStatus>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceStatus {
+    pub name: String,
+    pub wanted: u64,
+    pub ready: u64,
+    pub is_job: bool,
+    pub is_scheduled: bool,
+    /// Docker's word for the state of its update.
+    pub update: String,
+    /// The error of a task, what the service waits for, or a route to a closed port.
+    pub trouble: String,
+    /// The id of the task that failed last, unless another one runs in its slot.
+    pub failed: Option<String>,
+    pub restarts_after_success: bool,
+}
+
+impl ServiceStatus {
+    pub fn is_ready(&self) -> bool {
+        self.is_scheduled || self.ready >= self.wanted
+    }
+
+    /// `0/1 tasks running, exited with 64`.
+    pub fn summary(&self) -> String {
+        if self.is_scheduled {
+            return "runs by its schedule".to_owned();
+        }
+        let what = if self.is_job { "completed" } else { "running" };
+        let trouble = if self.trouble.is_empty() { String::new() } else { format!(", {}", self.trouble) };
+        format!("{}/{} tasks {what}{trouble}", self.ready, self.wanted)
+    }
+}
 
 pub fn of_release(state: &View, one: &StoredRelease, now: Timestamp) -> ReleaseStatus {
     let members = one.release.services.keys().filter_map(|name| Member::of(state, name, now));
@@ -112,10 +155,10 @@ fn trouble(state: &View, member: &Member) -> Option<String> {
     } else if task.is_stopped() {
         Some("its container was stopped".to_owned())
     } else if task.desired == TaskState::Ready {
-        let awaited = Vec::from_iter(service.spec.dependencies().iter().map(ToString::to_string));
+        let awaited: Vec<_> = service.spec.dependencies().iter().map(ToString::to_string).collect();
         (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", ")))
     } else if task.status.state == TaskState::Starting {
-        let ports = Vec::from_iter(AwaitedPorts::of(&service.spec, true)?.ports.iter().map(u16::to_string));
+        let ports: Vec<_> = AwaitedPorts::of(&service.spec, true)?.ports.iter().map(u16::to_string).collect();
         Some(format!("waits until it is healthy or listens on port {}", ports.join(", ")))
     } else {
         None

@@ -43,11 +43,13 @@ impl Window {
     pub(super) fn room(&mut self, state: &State, now: Timestamp) -> Room {
         let mut accepted = 0;
         self.open.retain(|(task, at)| {
-            let reached = state.row(*task).filter(|_| now.since(*at) < EXPIRY).map(|row| row.state);
+            let reached = if now.since(*at) < EXPIRY { state.row(*task).map(|row| row.state) } else { None };
             accepted += usize::from(reached > Some(TaskState::Assigned));
             reached == Some(TaskState::Assigned)
         });
-        self.accepted.extend((accepted > 0).then_some((accepted, now)));
+        if accepted > 0 {
+            self.accepted.push_back((accepted, now));
+        }
         self.accepted.retain(|(_, at)| now.since(*at) < TARGET_DELAY);
         let size = MIN_SIZE.max(self.accepted.iter().map(|(count, _)| count).sum());
         let mut by_node: BTreeMap<NodeRef, usize> = BTreeMap::new();

@@ -14,7 +14,7 @@ use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
 use super::row::{TaskExtra, TaskRow};
 use super::state::{AnsweredRequest, State, generation_after};
 use super::status::{Codes, Explanation};
-use super::touched::{Touched, TouchedTask};
+use super::touched::{Touched, TouchedAuthor, TouchedTask};
 
 mod placement;
 mod reports;
@@ -82,7 +82,8 @@ impl State {
             // a rollback.
             [one] => self.change(context, one, &mut created),
             many => {
-                let (before, mark) = (self.clone(), context.touched.mark());
+                let before = self.clone();
+                let mark = context.touched.mark();
                 let result = many.iter().try_for_each(|change| self.change(context, change, &mut created));
                 if result.is_err() {
                     *self = before;
@@ -126,17 +127,17 @@ impl State {
             Change::Allocate { task, if_version, addresses } => self.allocate(context, *task, *if_version, addresses),
             Change::Assign { task, if_version, node } => self.assign(context, *task, *if_version, *node),
             Change::Status { task, state, at_ms, exit } => {
-                self.observe(context, *task, (*state, *at_ms, *exit), &Observed::default());
+                self.observe(context, *task, *state, *at_ms, *exit, &Observed::default());
                 Ok(())
             }
             Change::Report { task, state, at_ms, exit, message, error, host_ports } => {
                 let observed = Observed { message, error, host_ports, codes: Codes::default() };
-                self.observe(context, *task, (*state, *at_ms, *exit), &observed);
+                self.observe(context, *task, *state, *at_ms, *exit, &observed);
                 Ok(())
             }
             Change::CodedReport { task, state, at_ms, exit, message, error, host_ports, codes } => {
                 let observed = Observed { message, error, host_ports, codes: (**codes).clone() };
-                self.observe(context, *task, (*state, *at_ms, *exit), &observed);
+                self.observe(context, *task, *state, *at_ms, *exit, &observed);
                 Ok(())
             }
             Change::Desire { task, if_version, to } => self.desire(context, *task, *if_version, *to),
@@ -164,7 +165,7 @@ impl State {
                 self.put(context, *kind, *id, *if_version, bytes)?;
                 let author = convert::author(bytes);
                 if !author.is_empty() {
-                    context.touched.authors.push((*kind, *id, author));
+                    context.touched.authors.push(TouchedAuthor { kind: *kind, id: *id, name: author });
                 }
                 Ok(())
             }
@@ -254,7 +255,8 @@ impl State {
             return Ok(());
         }
         row.desired = to;
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         let extra = match self.extras.get(&task.handle()) {
             Some(extra) if extra.start_ms > 0 => Extra::Set(TaskExtra { start_ms: 0, ..(**extra).clone() }),
             _ => Extra::Keep,
@@ -293,8 +295,10 @@ impl State {
             return Err(Refusal::TaskChanged { current: row.version });
         }
         let mut extra = self.extra_of(task.handle());
-        (extra.error, extra.codes.reason) = (explanation.text, explanation.code);
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        extra.error = explanation.text;
+        extra.codes.reason = explanation.code;
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
         Ok(())
     }
@@ -321,8 +325,12 @@ impl State {
     fn without_text(&self, handle: u32) -> Extra {
         match self.extras.get(&handle) {
             Some(extra) if !extra.message.is_empty() || !extra.error.is_empty() || !extra.codes.is_empty() => {
-                let (message, error, codes) = Default::default();
-                Extra::Set(TaskExtra { message, error, codes, ..(**extra).clone() })
+                Extra::Set(TaskExtra {
+                    message: Default::default(),
+                    error: Default::default(),
+                    codes: Codes::default(),
+                    ..(**extra).clone()
+                })
             }
             _ => Extra::Keep,
         }
@@ -404,10 +412,12 @@ impl State {
         for handle in handles {
             let Some(mut row) = self.row_at(handle).copied() else { continue };
             if !row.is_dead() {
-                (row.state, row.status_ms) = (TaskState::Orphaned, context.at.0);
+                row.state = TaskState::Orphaned;
+                row.status_ms = context.at.0;
             }
             row.node = None;
-            (row.version, row.updated_ms) = (context.index, context.at.0);
+            row.version = context.index;
+            row.updated_ms = context.at.0;
             self.write(context, handle, Some(row), Extra::Keep);
         }
     }

@@ -32,7 +32,7 @@ impl State {
             return invalid("a task with this id exists");
         }
         let is_same = |other: &Attached| (other.network, other.container) == (attached.network, attached.container);
-        if self.attachments_of_containers().any(|(_, row, other)| !row.is_dead() && is_same(other)) {
+        if self.attachments_of_containers().any(|other| !other.row.is_dead() && is_same(other.attached)) {
             return invalid("the container is attached to the network already");
         }
         let handle = self.rows.next_handle();
@@ -83,7 +83,8 @@ impl State {
         }
         self.digest ^= digest::of(Domain::Attached, handle, &*old) ^ digest::of(Domain::Attached, handle, &new);
         self.attached.insert(handle, Arc::new(new));
-        (row.version, row.updated_ms) = (context.index, context.at.0);
+        row.version = context.index;
+        row.updated_ms = context.at.0;
         self.write(context, handle, Some(row), Extra::Keep);
     }
 }

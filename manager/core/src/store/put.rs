@@ -3,7 +3,6 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use skep_cluster::state::DocumentChange;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::kube::order::Pace;
@@ -22,6 +21,7 @@ use super::spec::SharedSpec;
 use super::state::State;
 use super::table::{Object, RawId, Table};
 use super::touched::TouchedObject;
+use crate::store::DocumentChange;
 
 impl Context<'_> {
     pub(super) fn touch(&mut self, kind: Kind, id: u128, handle: u32) {
@@ -76,8 +76,9 @@ fn outgoing<T: Object>(table: &Table<T>, id: u128, if_version: u64) -> Result<()
 /// Numbers of the ports that a service has or requests in the routing mesh.
 pub(super) fn mesh_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, Option<std::net::IpAddr>)> + '_ {
     let asked = service.spec.endpoint.iter().flat_map(|e| &e.ports);
-    let all = service.endpoint.ports.iter().chain(asked).filter(|_| !service.pending_delete);
-    all.filter(|p| p.mode == PublishMode::Ingress).filter_map(|p| Some((p.protocol, p.published?, p.address)))
+    let all = service.endpoint.ports.iter().chain(asked);
+    let holds = move |p: &&PortConfig| !service.pending_delete && p.mode == PublishMode::Ingress;
+    all.filter(holds).filter_map(|p| Some((p.protocol, p.published?, p.address)))
 }
 
 /// Whether a service publishes ports in the routing mesh, allocated or not.
@@ -242,7 +243,8 @@ impl State {
                 self.move_cursor(network, address);
             }
         }
-        let (id, version) = (service.id, service.spec_version);
+        let id = service.id;
+        let version = service.spec_version;
         let ports: Vec<_> = mesh_ports(&service).collect();
         let (reference, xor) = self.services.put(service, object_hash(Kind::Service));
         self.digest ^= xor;
@@ -267,18 +269,22 @@ impl State {
     fn success_of_run(&self, job: &Service) -> Option<Timestamp> {
         let ServiceMode::ReplicatedJob { total_completions, .. } = job.spec.mode else { return None };
         let rows = self.rows_of_service(self.services.reference(job.id)?).map(|(_, row)| row);
-        let ends = Vec::from_iter(
-            rows.filter(|row| row.spec_version == job.iteration() && row.has_completed()).map(|row| row.status_ms),
-        );
+        let ends: Vec<_> = rows
+            .filter(|row| row.spec_version == job.iteration() && row.has_completed())
+            .map(|row| row.status_ms)
+            .collect();
         (ends.len() as u64 >= total_completions).then(|| ends.into_iter().max().map(Timestamp))?
     }
 
     /// Checks that secrets and configs still exist. The check skips a service that is being removed, and a service that
     /// is rolled back to its previous spec, whose tasks then report a missing file.
     fn check_files(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
+        if service.pending_delete {
+            return Ok(());
+        }
         let specs = old.into_iter().flat_map(|old| [Some(&old.spec), old.previous.as_ref().map(|p| &p.spec)]);
         let known: Vec<&ContainerSpec> = specs.flatten().flat_map(|spec| &spec.task.containers).collect();
-        for container in service.spec.task.containers.iter().filter(|_| !service.pending_delete) {
+        for container in &service.spec.task.containers {
             let new = container.secrets.iter().map(|reference| reference.id);
             for id in new.filter(|id| !known.iter().any(|c| c.secrets.iter().any(|known| known.id == *id))) {
                 self.secrets.get(id).ok_or(Refusal::NotFound { kind: Kind::Secret, id: id.0 })?;
@@ -335,7 +341,10 @@ impl State {
                 }
             }
         }
-        for port in host_ports(&service.spec).filter(|_| !service.pending_delete) {
+        if service.pending_delete {
+            return Ok(());
+        }
+        for port in host_ports(&service.spec) {
             let holders = |number| self.ingress_port_holders(port.protocol, number, port.address);
             if let Some(by) = port.published.into_iter().flat_map(holders).find(|by| by.id != service.id) {
                 return Err(in_use(port.published.unwrap_or_default(), by, true));
@@ -381,7 +390,9 @@ impl State {
     fn put_network(&mut self, context: &mut Context<'_>, mut network: Network) -> Result<(), Refusal> {
         let old = self.networks.get(network.id).cloned();
         let mut of_others = self.derived.claims.clone();
-        old.iter().for_each(|old| of_others.remove(old));
+        if let Some(old) = &old {
+            of_others.remove(old);
+        }
         // The other networks are read only to name the one that conflicts.
         let others = of_others.conflict(&network).then(|| self.networks.values());
         for other in others.into_iter().flatten().filter(|other| other.id != network.id) {
@@ -390,7 +401,8 @@ impl State {
                 return Err(Refusal::VniInUse { vni: network.vni.unwrap_or_default(), network: name() });
             }
             for (mine, theirs) in network.subnets.iter().flat_map(|a| other.subnets.iter().map(move |b| (a, b))) {
-                let (subnet, with) = (mine.subnet, theirs.subnet);
+                let subnet = mine.subnet;
+                let with = theirs.subnet;
                 if subnet.contains(&with.network()) || with.contains(&subnet.network()) {
                     return Err(Refusal::SubnetOverlap { subnet, with, network: name() });
                 }
@@ -417,8 +429,9 @@ impl State {
         if by.is_empty()
             && let Some(reference) = self.networks.reference(network.id)
         {
-            let on_it = self.attachments_of_containers().filter(|(_, row, a)| !row.is_dead() && a.network == reference);
-            by.extend(on_it.take(10).map(|(_, row, _)| row.id.to_string()));
+            let on_it =
+                self.attachments_of_containers().filter(|one| !one.row.is_dead() && one.attached.network == reference);
+            by.extend(on_it.take(10).map(|one| one.row.id.to_string()));
         }
         self.unused(Kind::Network, &network.spec.annotations.name, by)
     }
@@ -570,7 +583,7 @@ fn put_plain<T: Object>(table: &mut Table<T>, context: &mut Context<'_>, mut obj
 }
 
 fn remove_plain<T: Object>(table: &mut Table<T>, id: u128, digest: &mut u64) -> u32 {
-    let (reference, _, hash) = table.remove(id).expect("just found");
+    let (reference, hash) = table.remove(id).expect("just found");
     *digest ^= hash;
     reference.handle()
 }

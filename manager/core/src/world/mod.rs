@@ -1,5 +1,14 @@
 //! A cluster in memory for tests: the real store, the leader's planners, and a clock that the test moves. Its agents
 //! act at once, unless the test brings its own.
+//!
+//! A test changes the cluster, and calls [`World::settle`]. That runs the planners, the agents and the planners of
+//! stacks in rounds, until none of them has anything left to do. [`World::react`] plans only the keys that are due, as
+//! the leader does, and runs no agent.
+//!
+//! Guarantees:
+//! - Ids come from a counter and a seeded generator, so a test takes the same course each time.
+//! - Every entry is encoded and decoded before it is applied, as in the log.
+//! - Planners that never settle cause a panic, and not an endless loop.
 #![allow(clippy::unwrap_used, reason = "only tests use it")]
 
 mod planners;
@@ -15,7 +24,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use skep_cluster::stacks::StackPlanner;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::container::Driver;
 use skep_proto::model::kube::details::PodDetails;
@@ -31,6 +39,7 @@ use skep_proto::model::{
 
 use self::planners::Planners;
 use crate::allocator::Allocator;
+use crate::stacks::StackPlanner;
 use crate::store::{Change, Entry, Group, Outcome, State, Touched, snapshot};
 
 /// Rounds after which planning counts as endless.
@@ -120,7 +129,8 @@ impl World {
     /// The same cluster under a new leader, which has only the state.
     #[must_use]
     pub fn under_new_leader(&self) -> Self {
-        let (paused, stack_planners) = (self.paused.clone(), self.stack_planners.clone());
+        let paused = self.paused.clone();
+        let stack_planners = self.stack_planners.clone();
         Self { paused, stack_planners, agents_run: self.agents_run, ..Self::of(self.view(), self.now) }
     }
 
@@ -275,11 +285,14 @@ impl World {
     }
 
     pub fn propose(&mut self, groups: Vec<Group>) -> Vec<Outcome> {
-        let (index, mut touched) = (self.state.index() + 1, Touched::default());
+        let index = self.state.index() + 1;
+        let mut touched = Touched::default();
         let bytes = Entry { at_ms: self.now.0, proposer: NodeId(0), groups }.encode();
         let entry = Entry::decode(&bytes).unwrap();
         let outcomes = Arc::make_mut(&mut self.state).apply(index, &entry, &mut touched);
-        self.follower.iter_mut().for_each(|follower| follower(index, &bytes));
+        if let Some(follower) = &mut self.follower {
+            follower(index, &bytes);
+        }
         self.log.push((index, bytes));
         self.touched.push(touched);
         outcomes

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_cluster::ControlError;
-use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
-use skep_cluster::state::ClusterState;
+use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 
 use super::World;
 use crate::admission::refusal::to_control_error;
 use crate::admission::steps::admit;
-use crate::stacks::{Executor, settle_at_once};
+use crate::stacks::{Action, Executor, Failure, Resolve, StackPlan, StackPlanner, settle_at_once};
 use crate::store::{Group, Outcome, State};
 use crate::view::View;
 
@@ -36,7 +34,7 @@ impl Survey {
 
 impl World {
     /// The state as APIs and the planners of stacks see it, at the present time.
-    pub fn cluster_state(&self) -> Arc<dyn ClusterState> {
+    pub fn cluster_state(&self) -> Arc<View> {
         Arc::new(View(Arc::new(self.state.at(self.now, self.now))))
     }
 
@@ -59,7 +57,8 @@ impl World {
 
     /// Settles the stacks that have changed, or whose time has come. Returns whether that has changed the state.
     pub fn settle_stacks(&mut self) -> bool {
-        let (index, now) = (self.state.index(), self.now);
+        let index = self.state.index();
+        let now = self.now;
         if std::mem::replace(&mut self.stacks.index, index) != index {
             let known = std::mem::take(&mut self.stacks.stacks);
             for (position, planner) in self.stack_planners.iter().enumerate() {

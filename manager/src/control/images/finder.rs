@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rand::seq::{IteratorRandom, SliceRandom};
 use skep_backend::image_transfer::SharedManifest;
-use skep_backend::remote::{NodeImage, RemoteImages};
+use skep_control::remote::{NodeImage, RemoteImages};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{ContainerSpec, Node, NodeId, NodeState, TaskSpec, TaskState};
@@ -83,7 +83,10 @@ impl Found {
         reachable: Option<&BTreeSet<NodeId>>,
     ) -> OfferedImage {
         let peer = |node: &NodeId| {
-            let address = *self.addresses.get(node).filter(|_| reachable.is_none_or(|nodes| nodes.contains(node)))?;
+            if reachable.is_some_and(|nodes| !nodes.contains(node)) {
+                return None;
+            }
+            let address = *self.addresses.get(node)?;
             Some(ImagePeer { node: node.to_string(), address })
         };
         let mut rng = rand::rng();
@@ -106,9 +109,11 @@ impl Finder {
         remote: &dyn RemoteImages,
         state: &State,
         reference: &str,
-        (node, may_pull): (NodeId, bool),
+        node: NodeId,
+        may_pull: bool,
     ) -> Option<Found> {
-        let (deadline, puller) = (Instant::now() + PULL, may_pull.then_some(node));
+        let deadline = Instant::now() + PULL;
+        let puller = may_pull.then_some(node);
         let architecture = |node: &Node| go_architecture(&node.description.platform.architecture).to_owned();
         let wanted = state.nodes().get(node).map(|node| architecture(node))?;
         let entry = {
@@ -135,7 +140,8 @@ impl Finder {
                     asked.look_at(remote, node, since, reference).await;
                 }
                 _ => {
-                    (asked.at, asked.puller) = (Instant::now(), Some((this, Instant::now())));
+                    asked.at = Instant::now();
+                    asked.puller = Some((this, Instant::now()));
                     return None;
                 }
             }
@@ -154,8 +160,9 @@ impl Asked {
         let answer = timeout(ANSWER, remote.image(node, reference, Some(&self.ticket))).await;
         match answer.ok().and_then(Result::ok).unwrap_or_default() {
             NodeImage { manifest: Some(SharedManifest { manifest, index, .. }), .. } => {
-                let (index, ticket, addresses) =
-                    (index.unwrap_or_default(), self.ticket.clone(), self.addresses.clone());
+                let index = index.unwrap_or_default();
+                let ticket = self.ticket.clone();
+                let addresses = self.addresses.clone();
                 self.found = Some(Found { manifest, index, holders: vec![node], ticket, addresses });
                 self.at = Instant::now();
             }
@@ -219,8 +226,11 @@ async fn ask(remote: &dyn RemoteImages, nodes: BTreeMap<NodeId, bool>, reference
         .into_keys()
         .map(async |node| (node, timeout(ANSWER, remote.image(node, reference, permit)).await));
     let mut answers: FuturesUnordered<_> = answers.collect();
-    let (mut found, mut addresses): (Option<(Bytes, String)>, _) = (None, BTreeMap::new());
-    let (mut holders, mut puller, mut end) = (Vec::new(), None, Instant::now() + ANSWER);
+    let mut found: Option<(Bytes, String)> = None;
+    let mut addresses = BTreeMap::new();
+    let mut holders = Vec::new();
+    let mut puller = None;
+    let mut end = Instant::now() + ANSWER;
     while let Ok(Some((node, answer))) = tokio::time::timeout_at(end, answers.next()).await {
         let Ok(Ok(NodeImage { manifest, address, is_pulling })) = answer else { continue };
         addresses.extend(address.map(|address| (node, address)));
@@ -238,7 +248,8 @@ async fn ask(remote: &dyn RemoteImages, nodes: BTreeMap<NodeId, bool>, reference
     }
     drop(answers);
     let found = found.map(|(manifest, index)| {
-        let (ticket, addresses) = (ticket.clone(), addresses.clone());
+        let ticket = ticket.clone();
+        let addresses = addresses.clone();
         Found { manifest, index, holders, ticket, addresses }
     });
     Asked { at: Instant::now(), found, ticket, addresses, puller }

@@ -43,7 +43,15 @@ pub struct Troubles {
     memory: Duration,
     /// The daemon of each node, and when it had to connect again.
     sessions: HashMap<NodeId, (u64, Vec<Instant>)>,
-    refused: BTreeMap<NodeId, (Refusal, IpAddr, Instant)>,
+    refused: BTreeMap<NodeId, RefusedHost>,
+}
+
+/// The last attempt of a host that was refused.
+#[derive(Debug)]
+struct RefusedHost {
+    why: Refusal,
+    address: IpAddr,
+    at: Instant,
 }
 
 impl Troubles {
@@ -65,7 +73,7 @@ impl Troubles {
 
     pub fn refuse(&mut self, node: NodeId, why: Refusal, address: IpAddr, now: Instant) {
         if self.refused.len() < MAX_REFUSED || self.refused.contains_key(&node) {
-            self.refused.insert(node, (why, address, now));
+            self.refused.insert(node, RefusedHost { why, address, at: now });
         }
     }
 
@@ -74,7 +82,7 @@ impl Troubles {
     }
 
     pub fn prune(&mut self, now: Instant) {
-        self.refused.retain(|_, (.., at)| now < *at + REFUSAL_MEMORY);
+        self.refused.retain(|_, host| now < host.at + REFUSAL_MEMORY);
     }
 
     /// `detour` is the start of the node's session, if that takes one.
@@ -93,9 +101,10 @@ impl Troubles {
     /// For the record of the manager's own node: a refused host may have none.
     pub fn of_refused(&self, now: Instant) -> Vec<Check> {
         let check = |kind: Refusal| {
-            let hosts = self.refused.values().filter(|(why, _, at)| *why == kind && now < *at + REFUSAL_MEMORY);
-            let mut hosts = hosts.map(|(_, address, _)| address);
-            let (first, others) = (hosts.next()?, hosts.count());
+            let hosts = self.refused.values().filter(|host| host.why == kind && now < host.at + REFUSAL_MEMORY);
+            let mut hosts = hosts.map(|host| host.address);
+            let first = hosts.next()?;
+            let others = hosts.count();
             let who = if others == 0 { format!("the host at {first}") } else { format!("{first} and {others} more") };
             Some(match kind {
                 Refusal::Unknown => Check::failed(
@@ -128,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_link_flaps_while_one_daemon_has_lost_three_recent_sessions() {
-        let (start, node) = (Instant::now(), NodeId(1));
+        let start = Instant::now();
+        let node = NodeId(1);
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut troubles = Troubles::new(Duration::from_secs(150));
         let flaps = [(1, 0), (2, 1), (3, 2), (3, 10), (3, 70), (3, 130)].map(|(instance, second)| {

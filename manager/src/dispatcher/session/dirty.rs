@@ -79,10 +79,16 @@ pub struct Backlog(Arc<AtomicUsize>);
 /// The dirty keys of one session. The lock is held for updates only and never across an await.
 #[derive(Debug)]
 pub struct DirtyCell {
-    /// With the shortest delay of the keys; `None` without any.
-    dirty: Mutex<(DirtyKeys, Option<Delay>)>,
+    dirty: Mutex<Marked>,
     wake: Notify,
     backlog: Backlog,
+}
+
+#[derive(Debug, Default)]
+struct Marked {
+    keys: DirtyKeys,
+    /// The shortest delay of the keys; `None` if none is dirty.
+    delay: Option<Delay>,
 }
 
 impl Drop for DirtyCell {
@@ -98,7 +104,7 @@ impl DirtyCell {
 
     /// Takes all dirty keys.
     pub fn take(&self) -> DirtyKeys {
-        let (keys, delay) = std::mem::take(&mut *self.lock());
+        let Marked { keys, delay } = std::mem::take(&mut *self.lock());
         self.backlog.0.fetch_sub(delay.is_some().into(), Ordering::Relaxed);
         keys
     }
@@ -109,7 +115,7 @@ impl DirtyCell {
     /// Safe.
     pub async fn wait(&self, last_step: Instant, debounce: Duration) {
         loop {
-            let due = self.lock().1.map(|delay| last_step + debounce * delay.periods(&self.backlog));
+            let due = self.lock().delay.map(|delay| last_step + debounce * delay.periods(&self.backlog));
             match due {
                 None => self.wake.notified().await,
                 Some(due) if Instant::now() < due => tokio::select! {
@@ -123,22 +129,22 @@ impl DirtyCell {
 
     /// Waits until a key is marked with [`Delay::Orders`].
     pub async fn wait_for_orders(&self) {
-        while self.lock().1 != Some(Delay::Orders) {
+        while self.lock().delay != Some(Delay::Orders) {
             self.wake.notified().await;
         }
     }
 
     pub fn mark(&self, delay: Delay, mark: impl FnOnce(&mut DirtyKeys)) {
         let mut dirty = self.lock();
-        mark(&mut dirty.0);
-        if dirty.1.is_none_or(|before| delay < before) {
-            self.backlog.0.fetch_add(dirty.1.replace(delay).is_none().into(), Ordering::Relaxed);
+        mark(&mut dirty.keys);
+        if dirty.delay.is_none_or(|before| delay < before) {
+            self.backlog.0.fetch_add(dirty.delay.replace(delay).is_none().into(), Ordering::Relaxed);
             drop(dirty);
             self.wake.notify_one();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (DirtyKeys, Option<Delay>)> {
+    fn lock(&self) -> MutexGuard<'_, Marked> {
         self.dirty.lock()
     }
 }
@@ -151,7 +157,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_many_nodes_get_is_collected_until_it_is_due_or_an_urgent_key_is_dirty() {
-        let (cell, began, debounce) = (DirtyCell::new(&Backlog::default()), Instant::now(), Duration::from_millis(5));
+        let cell = DirtyCell::new(&Backlog::default());
+        let began = Instant::now();
+        let debounce = Duration::from_millis(5);
         let mark_node = |id| cell.mark(Delay::among(10_000), |dirty| dirty.nodes.extend([NodeId(id)]));
         mark_node(1);
         cell.wait(began, debounce).await;
@@ -169,8 +177,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_backlog_delays_all_but_urgent_changes() {
-        let (backlog, debounce) = (Backlog::default(), Duration::from_millis(5));
-        let mut cells = Vec::from_iter((0..400).map(|_| DirtyCell::new(&backlog)));
+        let backlog = Backlog::default();
+        let debounce = Duration::from_millis(5);
+        let mut cells: Vec<_> = (0..400).map(|_| DirtyCell::new(&backlog)).collect();
         cells.iter().for_each(|cell| cell.mark(Delay::among(1), |dirty| dirty.cluster = true));
         cells[1].mark(Delay::Urgent, |dirty| dirty.volumes = true);
         let wait = async |cell: &DirtyCell| {
@@ -179,7 +188,7 @@ mod tests {
             began.elapsed()
         };
         assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(1), debounce]);
-        let more = Vec::from_iter((400..3000).map(|_| DirtyCell::new(&backlog)));
+        let more: Vec<_> = (400..3000).map(|_| DirtyCell::new(&backlog)).collect();
         more.iter().for_each(|cell| cell.mark(Delay::among(1), |dirty| dirty.cluster = true));
         assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(3), debounce]);
         drop(more);

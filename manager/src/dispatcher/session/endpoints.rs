@@ -67,7 +67,8 @@ impl SentEndpoints {
             changed.extend(self.endpoints.keys());
         }
         for owner in changed {
-            let new = directory.endpoints(owner).filter(|_| owner.is_none_or(|id| wanted.services.contains(&id)));
+            let is_wanted = owner.is_none_or(|id| wanted.services.contains(&id));
+            let new = if is_wanted { directory.endpoints(owner) } else { None };
             let old = match new {
                 Some(new) => self.endpoints.insert(owner, Arc::clone(new)),
                 None => self.endpoints.remove(&owner),
@@ -81,9 +82,11 @@ impl SentEndpoints {
             }
             let mut has_changed = false;
             pairs(old.as_deref(), new.map(|new| &**new), &toggled, |old, new| {
-                has_changed |= comparison.endpoint((old, &self.networks), (new, wanted.networks));
+                has_changed |= comparison.endpoint(old, &self.networks, new, wanted.networks);
             });
-            comparison.out.positions.extend(owner.filter(|_| has_changed).map(position));
+            if has_changed && let Some(service) = owner {
+                comparison.out.positions.push(position(service));
+            }
         }
         self.resumed.clear();
         self.networks.clone_from(wanted.networks);
@@ -115,10 +118,13 @@ impl Comparison<'_> {
     /// concerned.
     fn endpoint(
         &mut self,
-        (old, before): (Version<'_>, &BTreeSet<NetworkId>),
-        (new, now): (Version<'_>, &BTreeSet<NetworkId>),
+        old: Version<'_>,
+        before: &BTreeSet<NetworkId>,
+        new: Version<'_>,
+        now: &BTreeSet<NetworkId>,
     ) -> bool {
-        let (old, new) = (old.filter(|old| old.is_visible(before)), new.filter(|new| new.is_visible(now)));
+        let old = old.filter(|old| old.is_visible(before));
+        let new = new.filter(|new| new.is_visible(now));
         self.replace_peer(old.and_then(|old| old.peer.as_ref()), new.and_then(|new| new.peer.as_ref()));
         if let Some(old) = old.filter(|old| new.is_none_or(|new| new.view.task != old.view.task)) {
             self.out.encoded.push(encode_change(&AssignmentChange::RemoveEndpoint(old.view.task)));
@@ -150,7 +156,7 @@ impl Comparison<'_> {
             if *reasons.get() == 0 {
                 reasons.remove();
                 // Otherwise a newer version has replaced it.
-                if !added.get_or_insert_with(|| BTreeSet::from_iter(&self.added)).contains(&node) {
+                if !added.get_or_insert_with(|| self.added.iter().collect::<BTreeSet<_>>()).contains(&node) {
                     self.out.encoded.push(encode_change(&AssignmentChange::RemovePeer(node)));
                 }
             }
@@ -167,7 +173,8 @@ fn pairs(
     mut visit: impl FnMut(Version<'_>, Version<'_>),
 ) {
     let none = Endpoints::default();
-    let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+    let old = old.unwrap_or(&none);
+    let new = new.unwrap_or(&none);
     if old.networks().chain(new.networks()).any(|network| toggled.contains(network)) {
         old.by_handle.iter().for_each(|(handle, old)| visit(Some(old), new.by_handle.get(handle)));
         let added = new.by_handle.iter().filter(|(handle, _)| !old.by_handle.contains_key(*handle));

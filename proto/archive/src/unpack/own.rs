@@ -18,17 +18,20 @@ use super::{ArchiveError, Entry, Extract, Kind, TarStream, check_kind, clean, ha
 /// # Errors
 /// [`ArchiveError`]; what came before the error is unpacked.
 pub fn extract_own(source: impl Read, root: &Path, options: &Extract) -> Result<(), ArchiveError> {
-    let (mut archive, target, mut directories) = (TarStream::new(source), clean(&options.target)?, Vec::new());
+    let mut archive = TarStream::new(source);
+    let target = clean(&options.target)?;
+    let mut directories = Vec::new();
     let inside = |path: &[&'_ [u8]]| {
         path.get(options.strip..).unwrap_or_default().iter().map(|part| part.to_vec()).collect::<Vec<_>>()
     };
     while let Some(entry) = archive.next_entry()? {
-        let (below, link) = (inside(&clean(&entry.path)?), inside(&hard_link(&entry)?));
+        let below = inside(&clean(&entry.path)?);
+        let link = inside(&hard_link(&entry)?);
         if below.is_empty() && !options.is_content {
             continue;
         }
-        let [parts, link] =
-            [&below, &link].map(|rest| Vec::from_iter(target.iter().copied().chain(rest.iter().map(Vec::as_slice))));
+        let [parts, link] = [&below, &link]
+            .map(|rest| target.iter().copied().chain(rest.iter().map(Vec::as_slice)).collect::<Vec<_>>());
         let path = place(root, &parts)?;
         let existing = rustix::fs::lstat(&path).ok().map(|found| FileType::from_raw_mode(found.st_mode));
         check_kind(existing, entry.kind == Kind::Directory, &parts, options)?;
@@ -76,9 +79,9 @@ fn replace_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Resu
 fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     if let Kind::Sparse(pieces) = &entry.kind {
-        for (offset, length) in pieces {
-            file.seek(SeekFrom::Start(*offset))?;
-            io::copy(&mut content.take(*length), &mut file)?;
+        for piece in pieces {
+            file.seek(SeekFrom::Start(piece.offset))?;
+            io::copy(&mut content.take(piece.length), &mut file)?;
         }
         file.set_len(entry.size)?;
     } else {
@@ -90,7 +93,9 @@ fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result
 fn set_metadata(file: &File, entry: &Entry) -> io::Result<()> {
     let time =
         u64::try_from(entry.mtime.0).ok().and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
-    time.into_iter().try_for_each(|time| file.set_modified(time))?;
+    if let Some(time) = time {
+        file.set_modified(time)?;
+    }
     file.set_permissions(Permissions::from_mode(entry.mode & 0o777))
 }
 

@@ -33,7 +33,8 @@ pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, RouteErr
             None => named.entry(rest).or_default().0 = Some(value),
         }
     }
-    let (mut routes, mut addresses) = (Vec::new(), BTreeSet::new());
+    let mut routes = Vec::new();
+    let mut addresses = BTreeSet::new();
     for (name, (texts, options)) in named {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
         let texts = texts.ok_or_else(|| RouteError::MissingLabel { label: label.clone() })?;
@@ -61,7 +62,7 @@ pub(super) fn addresses(labels: &Labels) -> Vec<RouteAddress> {
     let named = family(labels, ROUTE_LABEL).filter(|(rest, value)| !rest.contains('.') && !is_option(rest, value));
     let urls = named.flat_map(|(_, texts)| texts.split(',')).filter_map(|text| text.split("->").next());
     let all = urls.filter_map(|url| read_one(url.trim(), &[]).ok()).take(MAX_ROUTES);
-    BTreeSet::from_iter(all.map(RouteAddress::from)).into_iter().collect()
+    all.map(RouteAddress::from).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// An address with or without the length of a prefix.
@@ -87,9 +88,9 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, RouteFault> {
     };
     let (host, written) = url.split_at(url.find('/').unwrap_or(url.len()));
     let is_path = written.len() <= MAX_PATH && written.bytes().all(|b| b.is_ascii_graphic() && !b"?#*\\;".contains(&b));
-    let whole = path::normalised(if written.is_empty() { "/" } else { written }).filter(|_| is_path);
+    let whole = if is_path { path::normalised(if written.is_empty() { "/" } else { written }) } else { None };
     let whole = whole.ok_or_else(|| RouteFault::Path { path: written.to_owned() })?;
-    let host = read_host(host).filter(|_| !url.is_empty());
+    let host = if url.is_empty() { None } else { read_host(host) };
     let host = host.ok_or_else(|| RouteFault::Host { text: text.to_owned() })?;
     let tls = if is_plain { Tls::None } else { automatic(&host) };
     let mut route = Route { tls, ..Route::new(RouteAddress { host, path: whole.into_owned(), is_exact: false }) };

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngExt};
-use skep_backend::{ControlError, ControlPlane};
+use skep_control::ControlPlane;
+use skep_proto::ControlError;
 
 use crate::trace;
 use crate::work::Ledger;
@@ -29,7 +30,10 @@ impl Writes {
 
     /// Sometimes chooses a config to remove.
     pub fn begin_removal(&mut self, rng: &mut impl Rng) -> Option<String> {
-        let name = self.present.iter().choose(rng).filter(|_| rng.random_range(0..30) < self.present.len())?.clone();
+        let name = self.present.iter().choose(rng)?.clone();
+        if rng.random_range(0..30) >= self.present.len() {
+            return None;
+        }
         self.present.take(&name)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use parking_lot::Mutex;
-use skep_backend::Swarm;
+use skep_control::Swarm;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
 use skep_proto::labels::STACK_LABEL;
@@ -38,6 +38,8 @@ const SILENT_FLUSHES: u32 = 20;
 const RETURN: Duration = Duration::from_secs(2);
 /// A cluster counts as healthy this long after its last fault.
 const HEALED: Duration = Duration::from_secs(20);
+/// A container that a fault has killed counts as crashing until it has run for 30 s, and a look may be late.
+const PROBATION: Duration = Duration::from_secs(30).saturating_add(INTERVAL);
 
 /// The codes that say that tasks of a service do not run.
 const OUTAGE: [Code; 12] = [
@@ -102,7 +104,7 @@ impl Invariant for TrueFindings {
         }
         let Some(found) = self.answer.lock().take() else { return Ok(()) };
         for (trouble, _) in self.troubles.iter().filter(|(_, due)| **due < sys::elapsed()) {
-            let all = || Vec::from_iter(found.iter().map(|finding| (&finding.code, &finding.object)));
+            let all = || found.iter().map(|finding| (&finding.code, &finding.object)).collect::<Vec<_>>();
             ensure!(
                 found.iter().any(|finding| trouble.is_named_by(finding, world)),
                 "none names {trouble:?}: {:?}",
@@ -136,7 +138,7 @@ impl TrueFindings {
         leader.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
             let managers = control.managers().await;
-            *answer.lock() = Some(findings::find(&Overview::new(&*control.state(), &managers), &Outputs::new()));
+            *answer.lock() = Some(findings::find(&Overview::new(&control.state(), &managers), &Outputs::new()));
         });
     }
 }
@@ -189,7 +191,7 @@ fn reports_loss(finding: &Finding, volume: &str, world: &World) -> bool {
 
 /// What is wrong on the machines, whatever the managers think.
 fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
-    let running = Vec::from_iter(world.machines.iter().flat_map(|machine| machine.containers.running()));
+    let running: Vec<_> = world.machines.iter().flat_map(|machine| machine.containers.running()).collect();
     let is_returning = world.ordeal.is_none() && !world.is_calm(RETURN);
     let seems_to_run = |id| state.tasks_of_service(id).iter().any(|task| task.status.state == TaskState::Running);
     let has_completed = |service: &Service| {
@@ -207,7 +209,7 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     };
     let services = state.services().values().filter(is_missing);
     let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
-    let mut all = Vec::from_iter(services.map(|service| Trouble::outage(service)));
+    let mut all: Vec<_> = services.map(|service| Trouble::outage(service)).collect();
     for record in state.volumes().values() {
         let wanted = record.protection().standbys;
         // An operator who removes a node gives up its unprotected volumes.
@@ -236,6 +238,9 @@ fn is_blameless(world: &World, name: &str) -> bool {
     }
     let mut tasks = state.tasks().filter(|task| task.service_name == name);
     tasks.all(|task| {
-        volumes_of(&task.spec).next().is_none() && !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+        let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+        let has_crashed = task.in_place().is_some_and(|status| status.last_crash().is_some());
+        let is_on_probation = has_crashed && state.now().since(task.meta.updated_at) < PROBATION;
+        volumes_of(&task.spec).next().is_none() && !has_failed && !is_on_probation
     })
 }

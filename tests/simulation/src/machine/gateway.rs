@@ -34,10 +34,11 @@ impl Gateway for Proxy {
     async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let routed =
             view.endpoints.values().filter(|one| one.service.is_some_and(|id| orders.services.contains_key(&id)));
-        let offered = BTreeSet::from_iter(routed.filter(|one| one.serving || one.is_canary).map(|one| one.task));
+        let offered: BTreeSet<_> = routed.filter(|one| one.serving || one.is_canary).map(|one| one.task).collect();
         let ends = |task: &TaskId| (*task, Instant::now() + Duration::from_millis(rand::random_range(0..4000)));
         self.busy.extend(self.offered.difference(&offered).map(ends));
-        (self.orders, self.offered) = (orders.clone(), offered);
+        self.orders = orders.clone();
+        self.offered = offered;
         Ok(())
     }
 
@@ -53,7 +54,10 @@ impl Gateway for Proxy {
         sleep_until(at).await;
         self.busy.retain(|_, until| *until > at);
         let is_due = self.report_at.take_if(|due| *due <= at).is_some() && has_clients;
-        Some(self.orders.services.values().filter(|_| is_due).filter_map(|service| invent(service)).collect())
+        if !is_due {
+            return Some(Vec::new());
+        }
+        Some(self.orders.services.values().filter_map(|service| invent(service)).collect())
     }
 }
 

@@ -12,9 +12,9 @@ use futures_util::future::BoxFuture;
 use skep_agent::executor::files::Files;
 use skep_agent::session::streams::StreamService;
 use skep_backend::BoxDuplex;
-use skep_backend::control::Resolve;
-use skep_backend::protection::Repositories;
-use skep_backend::stacks::PinImages;
+use skep_backend::repositories::Repositories;
+use skep_control::stacks::PinImages;
+use skep_core::stacks::Resolve;
 use skep_daemon::swarm::addresses::Local;
 use skep_daemon::swarm::host::{AgentParts, Host, Membership, Ranges};
 use skep_identity::Dialer;
@@ -24,10 +24,12 @@ use skep_manager::raft::disk::Disk;
 use skep_manager::raft::log::SegmentSizes;
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::tunnel::Tunnel;
+use skep_manager::{Duties, DutyDriver};
 use skep_proto::model::node::NodeHealth;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
+use skep_stack::protection::{EmptyStarts, Keeper};
 use tokio::task::JoinSet;
 
 use super::bucket::Bucket;
@@ -95,6 +97,10 @@ impl Host for Boot {
         Arc::new(Absent)
     }
 
+    fn duties(&self) -> Arc<dyn Duties> {
+        Arc::new(WithoutEngine)
+    }
+
     fn repositories(&self) -> Arc<dyn Repositories> {
         Arc::new(Bucket)
     }
@@ -153,10 +159,11 @@ impl Host for Boot {
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
         let Membership { live, describe, inlet, stop, .. } = membership;
-        let (knocks, knocked) = (tunnel::serve(self.machine.tcp.lock().clone(), inlet), stop.clone());
+        let knocks = tunnel::serve(self.machine.tcp.lock().clone(), inlet);
+        let knocked = stop.clone();
         parts.spawn(async move { knocked.run_until_cancelled(knocks).await.unwrap_or_default() });
-        let (serve, served) =
-            (Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address), stop.clone());
+        let serve = Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address);
+        let served = stop.clone();
         parts.spawn(async move { served.run_until_cancelled(serve).await.unwrap_or_default() });
         let announce = async move {
             loop {
@@ -164,13 +171,26 @@ impl Host for Boot {
                 let volumes = self.machine.containers.volumes();
                 describe
                     .send_if_modified(|known| std::mem::replace(&mut known.local_volumes, volumes.clone()) != volumes);
-                let (disk_full, certificate_expires) =
-                    (self.machine.has_full_disk.load(Ordering::Relaxed), live.current().validity.not_after);
+                let disk_full = self.machine.has_full_disk.load(Ordering::Relaxed);
+                let certificate_expires = live.current().validity.not_after;
                 let health = disk_full.then(|| NodeHealth { disk_full, certificate_expires, ..NodeHealth::default() });
                 describe.send_if_modified(|known| std::mem::replace(&mut known.health, health.clone()) != health);
             }
         };
         parts.spawn(async move { stop.run_until_cancelled(announce).await.unwrap_or_default() });
+    }
+}
+
+/// The duties that need neither an engine nor a git host.
+struct WithoutEngine;
+
+#[async_trait]
+impl Duties for WithoutEngine {
+    async fn run(&self, driver: DutyDriver) {
+        let keeper = Keeper::without_images(Arc::clone(&driver.control), Some(driver.node), disk::WORKERS);
+        let points = driver.drive(Arc::new(keeper));
+        let empty_starts = driver.drive(Arc::new(EmptyStarts::new(Arc::clone(&driver.control))));
+        tokio::join!(points, empty_starts);
     }
 }
 

@@ -30,7 +30,7 @@ use process::{Pace, Process};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use routes::Routes;
-use skep_backend::Swarm;
+use skep_control::Swarm;
 use skep_daemon::swarm::NodeSwarm;
 use skep_daemon::swarm::host::Settings;
 use skep_manager::Manager;
@@ -78,7 +78,8 @@ struct Daemon {
 impl Machine {
     /// Connects a machine without power. Its files are in a folder of its name, below the current one.
     pub fn new(name: String, scenario: &Scenario, sim: &mut Sim<'_>, rng: &mut StdRng) -> io::Result<Arc<Self>> {
-        let (address, slowest_flush) = (sim.lookup(&*name), if rng.random_ratio(1, 10) { 150 } else { 8 });
+        let address = sim.lookup(&*name);
+        let slowest_flush = if rng.random_ratio(1, 10) { 150 } else { 8 };
         let mut up_to = |ms| Duration::from_millis(rng.random_range(2..ms));
         let routes = Arc::new(Routes::new(up_to(100)));
         let machine = Arc::new(Self {
@@ -149,8 +150,6 @@ impl Machine {
             stop: stop.clone(),
         };
         *self.daemon.lock() = Some(daemon);
-        let keeper = skep_stack::protection::Keeper::without_images(swarm.clone(), disk::WORKERS);
-        tokio::spawn(keeper.run(stop.clone()));
         let watched = Arc::clone(&swarm);
         let removal_stop = stop.clone();
         tokio::spawn(async move { watched.watch_removal(removal_stop).await });
@@ -173,7 +172,9 @@ impl Machine {
 
     /// For the present process.
     pub fn set_pace(&self, pace: Pace) {
-        self.process.lock().iter_mut().for_each(|process| process.pace = pace);
+        if let Some(process) = &mut *self.process.lock() {
+            process.pace = pace;
+        }
     }
 
     /// `SIGTERM`. When the daemon has ended, [`Self::has_stopped`] says so.
@@ -184,7 +185,9 @@ impl Machine {
             self.has_stopped.store(true, Ordering::Relaxed);
         }
         let machine = Arc::clone(self);
-        self.daemon.lock().iter().for_each(|daemon| daemon.stop.cancel());
+        if let Some(daemon) = &*self.daemon.lock() {
+            daemon.stop.cancel();
+        }
         self.serve(|swarm| async move {
             swarm.announce(departure).await;
             swarm.stop().await;
@@ -204,7 +207,8 @@ impl Machine {
     pub fn kill(&self) {
         self.has_stopped.store(false, Ordering::Relaxed);
         self.shuts_down.store(false, Ordering::Relaxed);
-        let (daemon, process) = (self.daemon.lock().take(), self.process.lock().take());
+        let daemon = self.daemon.lock().take();
+        let process = self.process.lock().take();
         trace::set_host(&self.name);
         // Values are dropped here, but a killed process closes no database.
         disk::without_writes(|| drop((daemon, process)));

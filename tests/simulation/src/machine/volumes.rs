@@ -76,8 +76,16 @@ struct Volume {
 
 impl Volumes {
     pub fn new(node: Arc<FakeNode>, machine: IpAddr) -> Self {
-        let (starts, volumes, found, standbys, contacts, created) = Default::default();
-        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys, contacts, created }))
+        Self(Arc::new(Disk {
+            node,
+            machine,
+            starts: Default::default(),
+            volumes: Default::default(),
+            found: Default::default(),
+            standbys: Default::default(),
+            contacts: Default::default(),
+            created: Default::default(),
+        }))
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -115,7 +123,8 @@ impl Volumes {
     }
 
     pub fn write(&self, name: &str) {
-        let (mut volumes, mut writes) = (self.0.volumes.lock(), WRITES.lock());
+        let mut volumes = self.0.volumes.lock();
+        let mut writes = WRITES.lock();
         let Some(volume) = volumes.get_mut(name) else { return };
         let writes = writes.entry(name.to_owned()).or_default();
         let number = writes.values().max().map_or(1, |last| last + 1);

@@ -16,11 +16,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use skep_backend::{ControlError, ControlPlane, Swarm};
 
 use skep_proto::model::NodeId;
 
 pub use phases::Phase;
+use skep_control::{ControlPlane, Swarm};
+use skep_proto::ControlError;
 
 use crate::invariants::acknowledged::Writes;
 use crate::invariants::releases::Images;
@@ -126,7 +127,8 @@ impl Operation {
             _ => {}
         }
         let Some((machine, _)) = world.managers().choose(&mut rng) else { return };
-        let (ledger, label) = (Arc::clone(&world.ledger), format!("{self:?} at {}", machine.name));
+        let ledger = Arc::clone(&world.ledger);
+        let label = format!("{self:?} at {}", machine.name);
         machine.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
             let mut client = Client { control, ledger, node: swarm.status().node, rng, label };

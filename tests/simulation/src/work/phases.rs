@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use skep_backend::{ControlError, Swarm};
+use skep_control::Swarm;
+use skep_proto::ControlError;
 use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
@@ -51,7 +52,8 @@ impl Phase {
     /// Begins it at the leader. The receiver gets a message at its success, and is closed when there is no leader.
     pub fn begin(self, world: &World, rng: StdRng) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
-        let (ledger, members) = (Arc::clone(&world.ledger), world.members().map(|(_, node)| node).collect());
+        let ledger = Arc::clone(&world.ledger);
+        let members = world.members().map(|(_, node)| node).collect();
         let homes = volumes::homes(world);
         let Some(leader) = world.leader() else { return receiver };
         leader.serve(|swarm| async move {
@@ -105,7 +107,9 @@ impl Client {
         acknowledged::read(&*self.control, &self.ledger).await?;
         let state = self.control.current_state().await?;
         for node in state.nodes() {
-            let (id, at, spec) = (node.id, node.meta.version, node.spec.clone());
+            let id = node.id;
+            let at = node.meta.version;
+            let spec = node.spec.clone();
             if members.contains(&id) {
                 self.control.update_node(id, at, NodeSpec { availability: Availability::Active, ..spec }).await?;
                 continue;

@@ -56,7 +56,7 @@ impl Project<'_> {
         if rng.random() {
             services["web"]["x-pre-deploy"] = json!({"image": migration, "command": "migrate"});
         } else {
-            services[MIGRATE] = json!({"image": migration, "depends_on": Vec::from_iter(database)});
+            services[MIGRATE] = json!({"image": migration, "depends_on": database.into_iter().collect::<Vec<_>>()});
             services["web"]["depends_on"][MIGRATE] = json!({"condition": "service_completed_successfully"});
         }
         if self.flaws.contains(&Flaw::FailingReport) || rng.random_ratio(1, 4) {
@@ -74,7 +74,8 @@ impl Project<'_> {
         ];
         let tag = specs::image(self.program(&flawed, &Program::GOOD, rng), rng).replace(':', "-");
         let storage = pick(&["./db", "./db", "./db", "./db", "./pg", "data"], rng);
-        let (image, mount) = (format!("{DATABASE}{tag}"), format!("{storage}:/data"));
+        let image = format!("{DATABASE}{tag}");
+        let mount = format!("{storage}:/data");
         json!({"image": image, "restart": "unless-stopped", "volumes": [mount]})
     }
 

@@ -60,12 +60,16 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
     let program = if mode.is_job() { Program::Completes } else { pick(&Program::GOOD, rng) };
     let container = ContainerSpec {
         image: image(program, rng),
-        mounts: Vec::from_iter(shared.or((name == "db").then_some("data")).map(|name| volume(name, rng))),
-        secrets: Vec::from_iter(secret.map(reference)),
+        mounts: shared.or((name == "db").then_some("data")).map(|name| volume(name, rng)).into_iter().collect(),
+        secrets: secret.map(reference).into_iter().collect(),
         ..ContainerSpec::default()
     };
-    let networks = NETWORKS.into_iter().filter(|_| rng.random());
-    let networks = networks.map(|name| NetworkAttachmentSpec { target: name.into(), ..Default::default() }).collect();
+    let mut networks = Vec::new();
+    for name in NETWORKS {
+        if rng.random() {
+            networks.push(NetworkAttachmentSpec { target: name.into(), ..Default::default() });
+        }
+    }
     let condition = if mode.is_job() { RestartCondition::OnFailure } else { RestartCondition::Any };
     let delay = Some(Duration::from_millis(rng.random_range(0..5000)));
     let restart = Some(RestartPolicy { condition, delay, ..RestartPolicy::default() });
@@ -91,7 +95,8 @@ pub fn plain(name: &str, mode: ServiceMode, constraint: Option<String>, rng: &mu
     task.placement.constraints.extend(constraint);
     let mut endpoint = endpoint(rng);
     endpoint.ports[0].published = None;
-    let (annotations, endpoint) = (named(name), Some(endpoint));
+    let annotations = named(name);
+    let endpoint = Some(endpoint);
     ServiceSpec { annotations, task, mode, update: None, rollback: None, endpoint, order: None, storage: None }
 }
 
@@ -127,7 +132,10 @@ fn gateway(rng: &mut StdRng) -> Labels {
     let families: [&[_]; 3] =
         [&route, if rng.random() { &autoscale } else { &[] }, if rng.random() { &canary } else { &[] }];
     let is_routed = rng.random_ratio(3, 4);
-    families.concat().into_iter().filter(|_| is_routed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    if !is_routed {
+        return Labels::new();
+    }
+    families.concat().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 fn volume(name: &str, rng: &mut StdRng) -> Mount {

@@ -20,7 +20,8 @@ const QUIET: Duration = Duration::from_millis(1200);
 #[test]
 #[ignore = "needs root"]
 fn random_rollouts_have_the_same_pods() {
-    let (lab, ready) = (Lab::up(1, 2, &[Server::LAB_OPTION]), shared_folder());
+    let lab = Lab::up(1, 2, &[Server::LAB_OPTION]);
+    let ready = shared_folder();
     images::load_busybox(&lab);
     let (mut peer, servers) = beside(&lab);
     for node in lab.nodes() {
@@ -40,7 +41,7 @@ enum Kind {
 
 /// Pods are counted in the order of [`Side::pods`].
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum RolloutStep {
     Release(u64),
     Toggle(usize),
     Delete(usize),
@@ -55,7 +56,8 @@ struct Pod {
 fn compare(servers: &[Server; 2], ready: &Path, seed: u64) -> anyhow::Result<()> {
     let mut random = Random::new(seed);
     let kind = *random.pick(&[Kind::Deployment, Kind::Deployment, Kind::StatefulSet, Kind::DaemonSet]);
-    let (settings, namespace) = (settings(kind, &mut random), &format!("seed-{seed}"));
+    let settings = settings(kind, &mut random);
+    let namespace = &format!("seed-{seed}");
     let side = |server, ready| enter(server, namespace).map(|client| Side { client, kind, namespace, ready });
     let mut sides = [side(&servers[0], Some(ready))?, side(&servers[1], None)?];
     for side in &mut sides {
@@ -73,46 +75,48 @@ fn play(
     random: &mut Random,
     history: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let (kind, mut pods, mut revision) = (sides[0].kind, agreed(sides)?, 1);
-    let mut take = |step: Step, pods: &[Pod]| {
+    let kind = sides[0].kind;
+    let mut pods = agreed(sides)?;
+    let mut revision = 1;
+    let mut take = |step: RolloutStep, pods: &[Pod]| {
         history.push(format!("{pods:?}: {step:?}"));
         sides.iter_mut().try_for_each(|side| side.take(step))?;
         agreed(sides)
     };
     while let Some(pod) = pods.iter().position(|pod| !pod.is_ready) {
-        pods = take(Step::Toggle(pod), &pods)?;
+        pods = take(RolloutStep::Toggle(pod), &pods)?;
     }
     for _ in 0..STEPS {
         let mut steps = std::iter::repeat_with(|| match (random.below(8), random.below(pods.len() as u64) as usize) {
-            (0, _) => Step::Release(revision + 1),
-            (1..=3, _) if pods.iter().all(|pod| pod.revision == revision) => Step::Release(revision + 1),
-            (1..=3, pod) => Step::Toggle(pods.iter().rposition(|pod| !pod.is_ready).unwrap_or(pod)),
-            (4..=6, pod) => Step::Toggle(pod),
-            (_, pod) => Step::Delete(pod),
+            (0, _) => RolloutStep::Release(revision + 1),
+            (1..=3, _) if pods.iter().all(|pod| pod.revision == revision) => RolloutStep::Release(revision + 1),
+            (1..=3, pod) => RolloutStep::Toggle(pods.iter().rposition(|pod| !pod.is_ready).unwrap_or(pod)),
+            (4..=6, pod) => RolloutStep::Toggle(pod),
+            (_, pod) => RolloutStep::Delete(pod),
         });
         let step =
             steps.find(|step| !is_known_to_differ(kind, settings, *step, &pods, revision)).expect("they never end");
-        revision += u64::from(matches!(step, Step::Release(_)));
+        revision += u64::from(matches!(step, RolloutStep::Release(_)));
         pods = take(step, &pods)?;
     }
     Ok(())
 }
 
 /// The differences that docs/reference/kubernetes.md lists.
-fn is_known_to_differ(kind: Kind, settings: &Value, step: Step, pods: &[Pod], revision: u64) -> bool {
+fn is_known_to_differ(kind: Kind, settings: &Value, step: RolloutStep, pods: &[Pod], revision: u64) -> bool {
     let partition = settings["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0) as usize;
     let awaits_update = |index: usize| {
         pods[index].revision != revision && index >= partition && settings["updateStrategy"]["type"] != "OnDelete"
     };
     match (kind, step) {
         // A ready member returns with the template that it had.
-        (Kind::StatefulSet, Step::Delete(pod)) => awaits_update(pod) && pods[pod].is_ready,
+        (Kind::StatefulSet, RolloutStep::Delete(pod)) => awaits_update(pod) && pods[pod].is_ready,
         // An unready member is replaced when it is its turn.
-        (Kind::StatefulSet, Step::Toggle(pod)) => (0..pods.len()).rfind(|pod| awaits_update(*pod)) == Some(pod),
-        (Kind::StatefulSet, Step::Release(_)) => pods.last().is_some_and(|pod| !pod.is_ready),
+        (Kind::StatefulSet, RolloutStep::Toggle(pod)) => (0..pods.len()).rfind(|pod| awaits_update(*pod)) == Some(pod),
+        (Kind::StatefulSet, RolloutStep::Release(_)) => pods.last().is_some_and(|pod| !pod.is_ready),
         // Kubernetes takes the daemons of several earlier revisions in a random order.
-        (Kind::DaemonSet, Step::Release(_)) => {
-            BTreeSet::from_iter(pods.iter().filter(|pod| pod.is_ready).map(|pod| pod.revision)).len() > 1
+        (Kind::DaemonSet, RolloutStep::Release(_)) => {
+            pods.iter().filter(|pod| pod.is_ready).map(|pod| pod.revision).collect::<BTreeSet<_>>().len() > 1
         }
         _ => false,
     }
@@ -159,10 +163,12 @@ fn workload(kind: Kind, mut spec: Value, ready: &Path) -> Value {
 
 /// Waits until both have had the same pods and the same status for a while.
 fn agreed([ours, theirs]: &mut [Side<'_>; 2]) -> anyhow::Result<Vec<Pod>> {
-    let (began, mut before) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut before = None;
     loop {
         std::thread::sleep(if before.is_some() { QUIET } else { QUIET / 3 });
-        let (found, expected) = (ours.picture()?, theirs.picture()?);
+        let found = ours.picture()?;
+        let expected = theirs.picture()?;
         if found == expected && before.as_ref() == Some(&expected) {
             return Ok(expected.0);
         }
@@ -203,28 +209,33 @@ impl Side<'_> {
         const NODE: &str = "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
         let mut groups = BTreeMap::<String, Vec<Value>>::new();
         for pod in items(&self.client.get(&format!("/api/v1/namespaces/{}/pods", self.namespace))?["items"]) {
-            let node =
-                pod["spec"].get("nodeName").or(pod["spec"].pointer(NODE)).filter(|_| self.kind == Kind::DaemonSet);
+            let node = if self.kind == Kind::DaemonSet {
+                pod["spec"].get("nodeName").or(pod["spec"].pointer(NODE))
+            } else {
+                None
+            };
             groups.entry(node.map_or(name(pod).to_owned(), Value::to_string)).or_default().push(pod.clone());
         }
-        let mut groups = Vec::from_iter(groups.into_values());
+        let mut groups: Vec<_> = groups.into_values().collect();
         if self.kind != Kind::StatefulSet {
             groups.iter_mut().for_each(|group| group.sort_by_key(summary));
-            groups.sort_by_key(|group| Vec::from_iter(group.iter().map(summary)));
+            groups.sort_by_key(|group| group.iter().map(summary).collect::<Vec<_>>());
         }
         Ok(groups.concat())
     }
 
-    fn take(&mut self, step: Step) -> anyhow::Result<()> {
+    fn take(&mut self, step: RolloutStep) -> anyhow::Result<()> {
         let pods = self.pods()?;
         let pod = |index: usize| pods.get(index).context("a pod has vanished");
         match step {
-            Step::Release(revision) => {
+            RolloutStep::Release(revision) => {
                 let patch = json!({"spec": {"template": {"metadata": {"labels": {"revision": revision.to_string()}}}}});
                 self.client.call("PATCH", &format!("{}/app", self.collection()), MERGE_PATCH, &patch).map(drop)
             }
-            Step::Toggle(index) => self.toggle(pod(index)?),
-            Step::Delete(index) => self.client.call("DELETE", &self.path(pod(index)?), JSON, &Value::Null).map(drop),
+            RolloutStep::Toggle(index) => self.toggle(pod(index)?),
+            RolloutStep::Delete(index) => {
+                self.client.call("DELETE", &self.path(pod(index)?), JSON, &Value::Null).map(drop)
+            }
         }
     }
 

@@ -27,7 +27,8 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
         return failure(403, 9109, "Invalid access token");
     }
     let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|sent| sent == pair);
-    let (path, mut records) = (Vec::from_iter(head.uri.path().split('/').skip(3)), records.lock());
+    let path: Vec<_> = head.uri.path().split('/').skip(3).collect();
+    let mut records = records.lock();
     let result = match (head.method.as_str(), &path[..]) {
         ("GET", ["zones"]) if has("name=example.com") => json!([{"id": ZONE, "name": "example.com"}]),
         ("GET", ["zones"]) => json!([]),
@@ -54,8 +55,10 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
 }
 
 async fn start() -> (Cloudflare, Records) {
-    let (listener, records) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Records::default());
-    let (base, shared) = (format!("http://{}/client/v4", listener.local_addr().unwrap()), Arc::clone(&records));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let records = Records::default();
+    let base = format!("http://{}/client/v4", listener.local_addr().unwrap());
+    let shared = Arc::clone(&records);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let records = Arc::clone(&shared);
@@ -71,30 +74,33 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
     let (base, records) = start().await;
     let [first, second] = ["first", "second"].map(|value| Record::example(value, "right\n"));
     for (record, step) in [
-        (&first, Change::Add),
-        (&second, Change::Add),
-        (&first, Change::Add),
-        (&first, Change::Remove),
-        (&first, Change::Remove),
+        (&first, RecordChange::Add),
+        (&second, RecordChange::Add),
+        (&first, RecordChange::Add),
+        (&first, RecordChange::Remove),
+        (&first, RecordChange::Remove),
     ] {
         change(&base, record, step).await.unwrap();
     }
-    let (id, name) = (format!("{:032x}", 1), "_acme-challenge.example.com");
+    let id = format!("{:032x}", 1);
+    let name = "_acme-challenge.example.com";
     assert_eq!(*records.lock(), [json!({"id": id, "type": "TXT", "name": name, "content": "\"second\"", "ttl": 60})]);
 }
 
 #[tokio::test]
 async fn a_wrong_token_and_an_unknown_zone_are_named() {
     let (base, _) = start().await;
-    let refused = change(&base, &Record::example("a", "wrong"), Change::Add).await;
+    let refused = change(&base, &Record::example("a", "wrong"), RecordChange::Add).await;
     assert_eq!(refused.unwrap_err().to_string(), "Cloudflare answers 403 Forbidden: Invalid access token");
-    let unknown = change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, Change::Add).await;
+    let unknown =
+        change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, RecordChange::Add).await;
     assert!(unknown.unwrap_err().to_string().contains("no zone example.org"));
 }
 
 #[tokio::test]
 async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
-    let ((base, records), name) = (start().await, "example.com");
+    let (base, records) = start().await;
+    let name = "example.com";
     let mail = json!({"id": "b", "type": "TXT", "name": name, "content": "v=spf1 -all"});
     let old = json!({"id": "a", "type": "A", "name": name, "content": "192.0.2.1", "proxied": true});
     records.lock().extend([old, mail.clone()]);
@@ -128,8 +134,10 @@ async fn a_name_inherits_the_proxy_of_its_nearest_wildcard() {
 #[tokio::test]
 async fn no_request_follows_a_demand_for_a_pause() {
     let (base, records) = start().await;
-    assert!(change(&base, &Record::example("a", "hasty"), Change::Add).await.unwrap_err().to_string().contains("429"));
-    let refused = change(&base, &Record::example("a", "right"), Change::Add).await;
+    assert!(
+        change(&base, &Record::example("a", "hasty"), RecordChange::Add).await.unwrap_err().to_string().contains("429")
+    );
+    let refused = change(&base, &Record::example("a", "right"), RecordChange::Add).await;
     assert_eq!(refused.unwrap_err().to_string(), "Cloudflare has asked for a pause between requests");
     assert!(records.lock().is_empty());
 }

@@ -68,7 +68,8 @@ pub fn choose(request: &HeaderMap) -> Option<Coding> {
             name.trim().eq_ignore_ascii_case(wanted).then(|| number().unwrap_or(0.0))
         })
     };
-    let (zstd, gzip) = (weight("zstd").unwrap_or(0.0), weight("gzip").or_else(|| weight("*")).unwrap_or(0.0));
+    let zstd = weight("zstd").unwrap_or(0.0);
+    let gzip = weight("gzip").or_else(|| weight("*")).unwrap_or(0.0);
     if zstd > 0.0 && zstd >= gzip { Some(Coding::Zstd) } else { (gzip > 0.0).then_some(Coding::Gzip) }
 }
 
@@ -95,7 +96,8 @@ pub fn restore_tags(request: &mut HeaderMap) -> Option<Coding> {
             if let Ok(text) = tags.to_str()
                 && text.contains(coding.tag_end())
             {
-                (*tags, found) = (value(&text.replace(coding.tag_end(), "\"")), Some(coding));
+                *tags = value(&text.replace(coding.tag_end(), "\""));
+                found = Some(coding);
             }
         }
     }
@@ -120,7 +122,10 @@ pub fn apply(coding: Option<Coding>, cached: Option<Coding>, response: &mut Resp
     }
     vary(response.headers_mut(), "Accept-Encoding");
     let is_short = response.body().size_hint().upper().is_some_and(|bytes| bytes < MIN_BYTES);
-    let Some(coding) = coding.filter(|_| !is_short && response.body().is_relayed()) else { return };
+    let Some(coding) = coding else { return };
+    if is_short || !response.body().is_relayed() {
+        return;
+    }
     let Some(compressor) = Compressor::new(coding) else { return };
     response.body_mut().compress(compressor);
     let headers = response.headers_mut();
@@ -226,7 +231,7 @@ mod tests {
             ("gzip;q=0, *", None),
             ("gzip;q=NaN, zstd;", None),
         ] {
-            let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(accepted))]);
+            let headers: HeaderMap = [(ACCEPT_ENCODING, HeaderValue::from_static(accepted))].into_iter().collect();
             assert_eq!(choose(&headers), expected, "{accepted}");
         }
     }

@@ -18,7 +18,7 @@ use crate::request::exchange::Exchange;
 use crate::request::local_response::LocalResponse;
 use crate::request::{Selection, forward, headers};
 use crate::table::task::Lease;
-use crate::table::{Rule, Target};
+use crate::table::{RouteTarget, Rule};
 
 /// For finding a task and for its answer together. The service's own `hold` and `timeout` may be shorter.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +50,8 @@ pub enum Denial {
 
 /// Asks the services of all routes that share the rule, each once.
 pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) -> Result<Admission, Denial> {
-    let (mut admission, mut asked) = (Admission::default(), Vec::new());
+    let mut admission = Admission::default();
+    let mut asked = Vec::new();
     let address = selection.address(head);
     let request = address.variables();
     for route in selection.rule.routes() {
@@ -58,7 +59,7 @@ pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) ->
         asked.push(auth);
         let server = client.gateway.table.load().authenticator(auth, route);
         let server = server.ok_or(Denial::Local(LocalResponse::Incomplete))?;
-        let question = question(client, selection, head, &request, (auth, &server.route));
+        let question = question(client, selection, head, &request, auth, &server.route);
         let answer = ask(client, &server, question.ok_or(Denial::Local(LocalResponse::Invalid))?).await;
         let (response, lease) = answer.ok_or(Denial::Local(LocalResponse::NoAuthentication))?;
         match (response.status().as_u16(), &auth.sign_in) {
@@ -77,7 +78,7 @@ pub async fn check(client: &Arc<Client>, selection: &Selection, head: &Parts) ->
 /// so its open routes remove them too. Credentials prove themselves, and stay there.
 pub fn identity_headers(routes: &[Route]) -> Arc<[String]> {
     let listed = routes.iter().filter_map(Route::forward_auth).flat_map(|auth| &auth.headers).map(String::as_str);
-    let mut names = std::collections::BTreeSet::from_iter(listed);
+    let mut names: std::collections::BTreeSet<_> = listed.into_iter().collect();
     if !names.is_empty() {
         names.extend(IDENTITY);
     }
@@ -111,10 +112,12 @@ fn question(
     selection: &Selection,
     original: &Parts,
     request: &Variables<'_>,
-    (auth, server): (&ForwardAuth, &Route),
+    auth: &ForwardAuth,
+    server: &Route,
 ) -> Option<Request<Upload>> {
     let (mut head, ()) = Request::get(format!("{}{}", auth.path, auth.query)).body(()).ok()?.into_parts();
-    (head.version, head.headers) = (original.version, original.headers.clone());
+    head.version = original.version;
+    head.headers = original.headers.clone();
     remove(&mut head.headers, |sent| NOT_SENT.iter().chain(&IDENTITY).any(|own| is_same_name(own, sent)));
     let has_own_host = !(server.host.is_empty() || server.host.starts_with('*') || server.host == request.host);
     head.headers.insert(HOST, if has_own_host { &server.host } else { request.authority }.try_into().ok()?);
@@ -134,7 +137,7 @@ fn question(
 /// It counts as a request of the service's route, so it wakes and scales the service.
 async fn ask(
     client: &Arc<Client>,
-    server: &Arc<Target>,
+    server: &Arc<RouteTarget>,
     question: Request<Upload>,
 ) -> Option<(Response<Incoming>, Lease)> {
     let mut exchange = Exchange::begin(client);

@@ -31,7 +31,7 @@ impl ResponseFilters {
     pub fn new(filters: &Arc<Filters>, selection: &Selection, head: &mut Parts) -> Self {
         let cors = filters.cors.as_ref().map(|cors| cors::Asked::new(cors, head)).unwrap_or_default();
         let may_compress = filters.compresses && head.method != Method::HEAD;
-        let coding = may_compress.then(|| compress::choose(&head.headers)).flatten();
+        let coding = if may_compress { compress::choose(&head.headers) } else { None };
         let cached = if filters.compresses { compress::restore_tags(&mut head.headers) } else { None };
         let expanded = expand(&filters.response_headers, selection, head);
         Self { filters: Arc::clone(filters), is_https: selection.origin.is_https, cors, coding, cached, expanded }
@@ -43,7 +43,9 @@ impl ResponseFilters {
             self.cors.answer(cors, &self.filters.response_headers, headers);
         }
         // RFC 6797 section 7.2 forbids it over plain HTTP.
-        if let Some(hsts) = self.filters.hsts.as_ref().filter(|_| self.is_https) {
+        if self.is_https
+            && let Some(hsts) = self.filters.hsts.as_ref()
+        {
             headers.insert(STRICT_TRANSPORT_SECURITY, value(hsts));
         }
         set_headers(self.expanded.as_ref().unwrap_or(&self.filters.response_headers), headers);
@@ -81,7 +83,7 @@ pub fn set_headers(own: &[Header], headers: &mut HeaderMap) {
 }
 
 fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
-    for name in Vec::from_iter(headers.keys().filter(|name| is_unwanted(name.as_str())).cloned()) {
+    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
 }

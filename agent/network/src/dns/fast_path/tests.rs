@@ -29,7 +29,8 @@ fn order() -> [ZoneKey; 2] {
 
 /// Names with between no addresses and more than the fast path supports.
 fn zones() -> Zones {
-    let (mut front, mut back) = (Zone::new("front"), Zone::new("my_back"));
+    let mut front = Zone::new("front");
+    let mut back = Zone::new("my_back");
     front.declare("web");
     for (name, count) in [("web", 1), ("tasks.web", 10), ("many", 100), ("more", 101), ("a", 40)] {
         for last in 0..count {
@@ -62,7 +63,7 @@ fn fast_reply(packet: &[u8], transport: Transport, seed: u64) -> Option<Option<V
     let question = Question::read(packet)?;
     let mut reply = b"before".to_vec();
     let mut rng = SmallRng::seed_from_u64(seed);
-    let is_answered = question.answer((&order(), &zones()), transport, &mut rng, &mut vec![], &mut reply);
+    let is_answered = question.answer(&order(), &zones(), transport, &mut rng, &mut vec![], &mut reply);
     let answer = reply.strip_prefix(b"before").unwrap();
     assert_eq!(is_answered, !answer.is_empty());
     Some(is_answered.then(|| answer.to_vec()))

@@ -22,7 +22,7 @@ use crate::config::{Underlay, node_addresses};
 use crate::doctor::{EchoRequests, echo};
 use crate::error::{NetworkError, Step};
 use crate::kernel::{Inner, blocking};
-use crate::plan::change::Change;
+use crate::plan::change::ViewChange;
 use crate::plan::released_addresses::{self, TaskAddresses};
 
 /// Most tasks that drain are gone before the first check. The pause doubles after each one.
@@ -34,7 +34,7 @@ const SIZE: u32 = 84;
 
 impl Inner {
     /// Watches the tasks on other nodes that no longer serve, until they are gone or serve again.
-    pub(crate) fn watch_withdrawn(self: &Arc<Self>, change: &Change<'_>) {
+    pub(crate) fn watch_withdrawn(self: &Arc<Self>, change: &ViewChange<'_>) {
         let own = self.state().identity.node;
         let pairs = change.endpoints.iter().filter_map(|(old, new)| old.zip(*new));
         let withdrawn = pairs.filter(|(old, new)| old.serving && !new.serving && Some(new.node) != own);
@@ -45,8 +45,9 @@ impl Inner {
     }
 
     /// Aborts the connections to the tasks that the view `before` had on nodes which have booted since.
-    pub(crate) fn abort_rebooted(self: &Arc<Self>, before: &NetworkView, change: &Change<'_>) {
-        let (inner, dead) = (self.clone(), released_addresses::rebooted(before, change, self.state().identity.node));
+    pub(crate) fn abort_rebooted(self: &Arc<Self>, before: &NetworkView, change: &ViewChange<'_>) {
+        let inner = self.clone();
+        let dead = released_addresses::rebooted(before, change, self.state().identity.node);
         if !dead.is_empty() {
             skep_io::task::spawn(async move { inner.abort_connections(&dead).await });
         }
@@ -60,7 +61,8 @@ impl Inner {
 
     /// Tries all sandboxes, and returns the first error.
     async fn abort_in_sandboxes(self: &Arc<Self>, dead: &TaskAddresses) -> Result<(), NetworkError> {
-        let (mut result, step) = (Ok(()), "abort connections to dead tasks");
+        let mut result = Ok(());
+        let step = "abort connections to dead tasks";
         for (id, cell) in self.live.all() {
             let addresses = self.state().records.get(&id).map(|record| dead.on(&record.networks())).unwrap_or_default();
             if addresses.is_empty() {
@@ -87,7 +89,7 @@ impl Inner {
             // Without a handshake there are no connections, and a request would start one.
             let status = self.netd.tunnel().await.step("read the state of the WireGuard link")?;
             let known = status.iter().flat_map(|status| &status.peers).filter(|peer| peer.handshake_ms.is_some());
-            let keys = BTreeSet::from_iter(known.map(|peer| peer.key));
+            let keys: BTreeSet<_> = known.map(|peer| peer.key).collect();
             peers.retain(|peer| peer.wireguard.as_ref().is_some_and(|own| keys.contains(&own.key)));
         }
         let (own, infra) = {
@@ -109,7 +111,7 @@ impl Inner {
             let answered = blocking(move || {
                 let echoes = echo::echo(&inner.netns, rand::random(), &asks).step("send echo requests")?;
                 let answered = asks.iter().zip(echoes).filter(|(_, echo)| !echo.is_silent());
-                Ok::<_, NetworkError>(BTreeSet::from_iter(answered.map(|(ask, _)| ask.to)))
+                Ok::<_, NetworkError>(answered.map(|(ask, _)| ask.to).collect::<BTreeSet<_>>())
             });
             let answered = answered.await?;
             silent.retain(|_, addresses| !addresses.iter().any(|address| answered.contains(address)));

@@ -20,7 +20,7 @@ use self::dns::Answers;
 use super::node::sysctl;
 use super::{Inner, NodeNetwork, blocking};
 use crate::config::ENCRYPTED_PORT;
-use crate::doctor::{self, Drift, Features, RequiredPort};
+use crate::doctor::{self, Drift, Features, RequiredPort, Tracked};
 use crate::error::{NetworkError, Step};
 use crate::netlink::{Requests, Rtnl, Vxlan};
 use crate::nft;
@@ -88,7 +88,8 @@ impl NodeNetwork {
             others.truncate(FULL_MESH);
         }
         for peers in others.chunks(MAX_PINGED_PEERS) {
-            let (inner, tunnel) = (self.inner.clone(), tunnel.clone());
+            let inner = self.inner.clone();
+            let tunnel = tunnel.clone();
             let peers: Vec<(Peer, String)> = peers.iter().map(|peer| (peer.clone(), name(peer.node))).collect();
             match blocking(move || inner.examine_paths(&peers, tunnel.as_ref())).await {
                 Ok(seen) => checks.extend(seen),
@@ -127,7 +128,8 @@ impl NodeNetwork {
                     crate::plan::encryption::plain_ports(&state.view, inner.config.vxlan_port).into_iter().next();
                 (state.identity.node.is_some(), plain)
             };
-            let (wireguard, vxlan) = (inner.config.wireguard_port, plain.unwrap_or(inner.config.vxlan_port));
+            let wireguard = inner.config.wireguard_port;
+            let vxlan = plain.unwrap_or(inner.config.vxlan_port);
             let needed = [
                 ("tcp", managing.unwrap_or(CLUSTER_PORT), "managers", managing.is_some()),
                 ("udp", wireguard, "WireGuard", in_cluster),
@@ -175,6 +177,12 @@ pub(super) fn unseen(name: &str, error: &NetworkError) -> Check {
     Check::warning(name, format!("could not be checked: {error}{cause}"), "look in this node's log")
 }
 
+/// Differences in the node's namespace.
+struct NodeDrift {
+    rules: Vec<String>,
+    links: Vec<String>,
+}
+
 impl Inner {
     fn features(&self, encryption: Encryption, in_cluster: bool) -> Features {
         let number = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
@@ -184,7 +192,7 @@ impl Inner {
             nf_tables: nft::probe(&self.netns).map_err(|error| error.to_string()),
             vxlan: self.probe_vxlan().map_err(|error| error.to_string()),
             tun: open().map(drop).map_err(|error| error.to_string()),
-            tracked: read("nf_conntrack_count").zip(read("nf_conntrack_max")),
+            tracked: read("nf_conntrack_count").zip(read("nf_conntrack_max")).map(|(now, most)| Tracked { now, most }),
             forwards: number("/proc/sys/net/ipv4/ip_forward") == Some(1),
             forwards6: sysctl::has_ipv6(&self.netns)
                 .then(|| number("/proc/sys/net/ipv6/conf/all/forwarding").is_some_and(|value| value != 0)),
@@ -202,7 +210,8 @@ impl Inner {
     /// Requests an impossible link: a kernel without VXLAN refuses the type before it checks the network identifier.
     fn probe_vxlan(&self) -> io::Result<()> {
         let name = self.config.names().temporary_vxlan(1 << 24);
-        let (local, mac) = (IpAddr::V4(Ipv4Addr::LOCALHOST), None);
+        let local = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let mac = None;
         let vxlan = Vxlan { name: &name, vni: 1 << 24, local, port: 4789, mtu: 1400, proxy: false, mac };
         let mut rtnl = Rtnl::open(&self.netns)?;
         match rtnl.send(Requests::new().add_vxlan(&vxlan)) {
@@ -221,8 +230,9 @@ impl Inner {
         let mut seen = Drift::default();
         let inner = self.clone();
         match blocking(move || inner.node_drift()).await {
-            Ok((rules, links)) => {
-                (seen.rules, seen.links) = (rules, links);
+            Ok(NodeDrift { rules, links }) => {
+                seen.rules = rules;
+                seen.links = links;
                 seen.namespaces = 1;
             }
             Err(error) => seen.unseen.push(unseen("node", &error).seen),
@@ -236,7 +246,9 @@ impl Inner {
         for (id, cell) in self.live.all() {
             let Ok(live) = timeout_at(until, cell.lock_owned()).await else { continue };
             let Some(record) = self.state().records.get(&id).cloned() else { continue };
-            served.extend(live.is_some().then(|| id.clone()));
+            if live.is_some() {
+                served.push(id.clone());
+            }
             let inner = self.clone();
             let looked = blocking(move || live.as_ref().map(|live| live.differences(&inner, &record)).transpose());
             seen.add(&format!("sandbox {id}"), looked.await);
@@ -255,8 +267,7 @@ impl Inner {
         seen
     }
 
-    /// Differences in rules, and in links, in the node's namespace.
-    fn node_drift(&self) -> Result<(Vec<String>, Vec<String>), NetworkError> {
+    fn node_drift(&self) -> Result<NodeDrift, NetworkError> {
         let node = self.node.lock();
         let (facts, bridges, index, failure) = {
             let state = self.state();
@@ -269,14 +280,18 @@ impl Inner {
         let links: BTreeMap<&str, bool> = links.iter().map(|link| (link.name.as_str(), link.up)).collect();
         let names = self.config.names();
         let mut wanted = bridges;
-        wanted.extend(index.map(|_| names.mesh()));
-        wanted.extend(index.filter(|_| failure.is_none()).map(|_| names.wireguard()));
+        if index.is_some() {
+            wanted.push(names.mesh());
+            if failure.is_none() {
+                wanted.push(names.wireguard());
+            }
+        }
         let differs = |name: String| match links.get(name.as_str()) {
             Some(true) => None,
             Some(false) => Some(format!("link {name} is down")),
             None => Some(format!("link {name} is gone")),
         };
-        Ok((rules, wanted.into_iter().filter_map(differs).collect()))
+        Ok(NodeDrift { rules, links: wanted.into_iter().filter_map(differs).collect() })
     }
 }
 

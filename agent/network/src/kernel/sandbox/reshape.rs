@@ -22,7 +22,7 @@ impl Inner {
         let id = spec.id.clone();
         let _busy = BusyGuard::new(&self, &id);
         let live = self.live.of(&id).lock_owned().await;
-        let known = self.state().records.get(&id).cloned().filter(|_| live.is_some());
+        let known = if live.is_some() { self.state().records.get(&id).cloned() } else { None };
         let Some(record) = known else { return Err(NetworkError::UnknownSandbox { id: id.to_string() }) };
         let same = SandboxSpec {
             overlays: spec.overlays.clone(),
@@ -40,12 +40,14 @@ impl Inner {
             return Ok(record.sandbox(&self.config));
         }
         let until = Instant::now() + NETWORK_TIMEOUT;
-        let (mut live, mut record) = (live, record);
+        let mut live = live;
+        let mut record = record;
         let result = loop {
             if let Err(error) = self.wait_for_networks(&spec, until).await {
                 break Err(error);
             }
-            let (inner, wanted) = (self.clone(), spec.clone());
+            let inner = self.clone();
+            let wanted = spec.clone();
             let reshaped;
             (live, reshaped) = blocking(move || {
                 let result = inner.reshape_live(&mut live, record, wanted);

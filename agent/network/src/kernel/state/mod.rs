@@ -24,7 +24,7 @@ use crate::error::NetworkError;
 use crate::kernel::node::shared::SharedNetwork;
 use crate::netd::SandboxDns;
 use crate::netlink::Neighbour;
-use crate::plan::change::{Backends, Change};
+use crate::plan::change::{Backends, ViewChange};
 use crate::plan::encryption::MeshTransport;
 use crate::plan::ingress::Ingress;
 use crate::plan::names::{LocalName, Sources};
@@ -134,9 +134,11 @@ pub struct LastKnownCluster {
 impl LastKnownCluster {
     /// Takes the peers of a view, and returns the difference.
     pub fn set_peers(&mut self, view: &NetworkView, own: Option<NodeId>) -> PeerChange {
-        let (underlays, ipv4_only) = (peers::underlays(view, own), peers::ipv4_only(view));
+        let underlays = peers::underlays(view, own);
+        let ipv4_only = peers::ipv4_only(view);
         let change = PeerChange::between(MeshPeers(&self.peers, &self.ipv4_only), MeshPeers(&underlays, &ipv4_only));
-        (self.peers, self.ipv4_only) = (underlays, ipv4_only);
+        self.peers = underlays;
+        self.ipv4_only = ipv4_only;
         change
     }
 }
@@ -447,13 +449,13 @@ impl State {
 
     /// Has DNS serve the current view without the tasks that `change` removes, until [`State::withdrawn_view`] is
     /// reset. Before the first view there is nothing to withdraw: the zones of an earlier process stay in use.
-    pub fn withdraw(&mut self, change: &Change<'_>) {
+    pub fn withdraw(&mut self, change: &ViewChange<'_>) {
         if self.view.peers.is_empty() {
             return;
         }
         let left = change.withdrawn(&self.view);
         let mut backends = self.backends.clone();
-        backends.update(&Change::between(&self.view, &left));
+        backends.update(&ViewChange::between(&self.view, &left));
         self.withdrawn_view = Some((Arc::new(left), backends));
     }
 

@@ -13,7 +13,7 @@ use skep_proto::model::view::{EndpointView, NetworkView, ServiceView};
 
 use self::records::DnsRecord;
 use self::ref_counts::ZoneRefCounts;
-use super::change::{Backends, Change};
+use super::change::{Backends, ViewChange};
 use super::pods::Pods;
 use crate::dns::patch::{ZonePatch, ZonesPatch};
 use crate::dns::zone::{ZoneKey, Zones};
@@ -102,7 +102,12 @@ impl ZoneIndex {
     fn update_pods(&mut self, before: &Sources, after: &Sources, new: &mut RefCounts) {
         let known = self.pods.clone();
         let changed = if before.view.networks == after.view.networks {
-            self.pods.update((&before.view, &after.view), &after.backends, &Change::between(&before.view, &after.view))
+            self.pods.update(
+                &before.view,
+                &after.view,
+                &after.backends,
+                &ViewChange::between(&before.view, &after.view),
+            )
         } else {
             self.pods = Pods::of(&after.view, &after.backends);
             &known.names() | &self.pods.names()
@@ -147,7 +152,8 @@ impl ZoneIndex {
 
 /// The addresses of a name on a network of the cluster, as the managers describe it.
 pub fn addresses_of(view: &NetworkView, network: NetworkId, name: &str) -> BTreeSet<IpAddr> {
-    let (zone, mut found) = (ZoneKey::Overlay(network), BTreeSet::new());
+    let zone = ZoneKey::Overlay(network);
+    let mut found = BTreeSet::new();
     let mut add = |key: &ZoneKey, it: DnsRecord<'_>| {
         if *key == zone && it.name.eq_ignore_ascii_case(name) {
             found.extend(it.to.map(|(address, _)| address));
@@ -164,7 +170,7 @@ pub fn addresses_of(view: &NetworkView, network: NetworkId, name: &str) -> BTree
 
 /// Applies the differences between two sources to existing zones.
 fn update(zones: &mut RefCounts, before: &Sources, after: &Sources) {
-    let change = Change::between(&before.view, &after.view);
+    let change = ViewChange::between(&before.view, &after.view);
     let mut changed = BTreeSet::new();
     for (old, now) in &change.endpoints {
         if let Some(task) = old {
@@ -177,7 +183,8 @@ fn update(zones: &mut RefCounts, before: &Sources, after: &Sources) {
         }
     }
     for id in &change.services {
-        let (old, now) = (before.view.services.get(id), after.view.services.get(id));
+        let old = before.view.services.get(id);
+        let now = after.view.services.get(id);
         if records::has_same_records(old, now) {
             continue;
         }
@@ -197,7 +204,8 @@ fn update(zones: &mut RefCounts, before: &Sources, after: &Sources) {
     }
     let sandboxes: BTreeSet<&SandboxId> = before.local.keys().chain(after.local.keys()).collect();
     for id in sandboxes {
-        let (old, now) = (before.local.get(id), after.local.get(id));
+        let old = before.local.get(id);
+        let now = after.local.get(id);
         if old != now {
             old.into_iter().flatten().for_each(|local| records::local(local, &mut |key, it| remove(zones, key, it)));
             now.into_iter().flatten().for_each(|local| records::local(local, &mut |key, it| add(zones, key, it)));

@@ -41,7 +41,7 @@ pub fn service(service: &ServiceView, add: &mut impl FnMut(&ZoneKey, DnsRecord<'
     networks.dedup();
     for network in networks {
         let zone = ZoneKey::Overlay(network);
-        for (rank, name, tasks) in names_of(service, network) {
+        for ServiceName { rank, name, tasks } in names_of(service, network) {
             add(&zone, DnsRecord { name, to: None });
             add(&zone, DnsRecord { name: &tasks, to: None });
             for address in virtual_addresses(service, network).filter(IpAddr::is_ipv4) {
@@ -54,7 +54,8 @@ pub fn service(service: &ServiceView, add: &mut impl FnMut(&ZoneKey, DnsRecord<'
 /// Records of a task, including its part in the names of its service.
 pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl FnMut(&ZoneKey, DnsRecord<'_>)) {
     for attachment in &task.addresses {
-        let (network, address) = (attachment.network, attachment.address.addr());
+        let network = attachment.network;
+        let address = attachment.address.addr();
         let zone = ZoneKey::Overlay(network);
         // A draining task keeps its own names, because it is still reachable. It only gets no new connections through
         // the service.
@@ -62,7 +63,8 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
         // An alias of a service has the same addresses as the service's name.
         let of_service = service.and_then(|service| service.aliases.get(&network));
         let aliases = attachment.aliases.iter().filter(|alias| !of_service.is_some_and(|all| all.contains(alias)));
-        for (rank, name) in own.chain(aliases.filter(|_| task.serving)).enumerate() {
+        let aliases: Vec<_> = if task.serving { aliases.collect() } else { Vec::new() };
+        for (rank, name) in own.chain(aliases).enumerate() {
             add(&zone, DnsRecord { name, to: Some((address, Rank::Task(rank))) });
         }
         let Some(service) = service else { continue };
@@ -72,13 +74,13 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
         let served =
             virtual_addresses(service, network).filter(|vip| task.serving && vip.is_ipv6() && address.is_ipv6());
         let served: Vec<IpAddr> = served.collect();
-        for (rank, name, tasks) in names_of(service, network) {
+        for ServiceName { rank, name, tasks } in names_of(service, network) {
             for vip in &served {
                 add(&zone, DnsRecord { name, to: Some((*vip, Rank::Service(rank))) });
             }
             // The names exist as long as there is a task, whether or not it serves.
             let to = task.serving.then_some((address, Rank::Service(rank)));
-            add(&zone, DnsRecord { name, to: to.filter(|_| by_name) });
+            add(&zone, DnsRecord { name, to: if by_name { to } else { None } });
             add(&zone, DnsRecord { name: &tasks, to: to.map(|_| (address, Rank::Service(rank + 1))) });
         }
     }
@@ -107,11 +109,22 @@ pub fn has_same_records(one: Option<&ServiceView>, other: Option<&ServiceView>) 
         == (&other.name, other.mode, &other.virtual_ips, &other.aliases)
 }
 
-/// Names of a service on a network, each with its rank and the name for its tasks.
-fn names_of(service: &ServiceView, network: NetworkId) -> impl Iterator<Item = (usize, &str, String)> {
+struct ServiceName<'a> {
+    rank: usize,
+    name: &'a str,
+    /// The name that resolves to its tasks.
+    tasks: String,
+}
+
+/// Names of a service on a network.
+fn names_of(service: &ServiceView, network: NetworkId) -> impl Iterator<Item = ServiceName<'_>> {
     let aliases = service.aliases.get(&network).into_iter().flatten();
     let names = std::iter::once(&service.name).chain(aliases).filter(|name| !name.is_empty());
-    names.enumerate().map(|(at, name)| (2 * at, name.as_str(), format!("tasks.{name}")))
+    names.enumerate().map(|(at, name)| ServiceName {
+        rank: 2 * at,
+        name: name.as_str(),
+        tasks: format!("tasks.{name}"),
+    })
 }
 
 /// The addresses of a service's name; empty if it resolves to the tasks.

@@ -41,8 +41,12 @@ enum Peers {
     Range(IpNet),
 }
 
-/// The first and the last port.
-type Ports = (Protocol, u16, u16);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ports {
+    protocol: Protocol,
+    first: u16,
+    last: u16,
+}
 
 impl Pods {
     /// `None` if the view does not say: the task is no pod, or its workload was deleted. Its rules then stay as they are.
@@ -71,7 +75,7 @@ impl Pods {
             templates.any(|template| template.has_host_relay)
         });
         let relays = with_any.flat_map(|one| one.pods.values().filter(|pod| one.workload(pod).has_host_relay));
-        let addresses = BTreeSet::from_iter(relays.filter_map(|pod| pod.address));
+        let addresses: BTreeSet<_> = relays.filter_map(|pod| pod.address).collect();
         (!addresses.is_empty()).then_some(Allowed { peers: Peers::Pods(addresses), ports: None })
     }
 
@@ -114,11 +118,11 @@ impl Pods {
 
 fn resolve(PolicyPort { protocol, port, last }: &PolicyPort, server: Option<&Workload>) -> Option<Ports> {
     let first = match port {
-        None => return Some((*protocol, 0, u16::MAX)),
+        None => return Some(Ports { protocol: *protocol, first: 0, last: u16::MAX }),
         Some(TargetPort::Number(number)) => *number,
         Some(name) => server?.port(name, *protocol)?,
     };
-    Some((*protocol, first, last.unwrap_or(first)))
+    Some(Ports { protocol: *protocol, first, last: last.unwrap_or(first) })
 }
 
 /// The subnets that cover `range` without the `holes`.
@@ -144,12 +148,12 @@ impl Isolation {
         if let Some(allowed) = &self.ingress {
             let nodes = nodes.iter().filter(|range| Ip::of_net(range) == ip).map(|range| Rule::of(ip).source(*range));
             let always = nodes.chain([Rule::of(ip).iif("lo")]).collect();
-            let rules = chain(table, ip, ("ingress", always), allowed, (Rule::source, Rule::source_in));
+            let rules = chain(table, ip, "ingress", always, allowed, (Rule::source, Rule::source_in));
             table.base("ingress", Kind::Filter, Hook::Prerouting, FILTER, rules);
         }
         if let Some(allowed) = &self.egress {
             let always = vec![Rule::of(ip).oif("lo")];
-            let rules = chain(table, ip, ("egress", always), allowed, (Rule::destination, Rule::destination_in));
+            let rules = chain(table, ip, "egress", always, allowed, (Rule::destination, Rule::destination_in));
             table.base("egress", Kind::Filter, Hook::Postrouting, FILTER, rules);
         }
     }
@@ -161,21 +165,25 @@ type Conditions = (fn(Rule, IpNet) -> Rule, fn(Rule, &str) -> Rule);
 fn chain(
     table: &mut Table,
     ip: Ip,
-    (name, always): (&str, Vec<Rule>),
+    name: &str,
+    always: Vec<Rule>,
     allowed: &[Allowed],
     (in_range, in_set): Conditions,
 ) -> Vec<Rule> {
     let mut rules = vec![Rule::of(ip).established()];
     rules.extend(always);
     // Neighbour discovery. Kubernetes leaves protocols without ports undefined.
-    rules.extend((ip == Ip::V6).then(|| Rule::of(ip).protocol(ip.icmp())));
+    if ip == Ip::V6 {
+        rules.push(Rule::of(ip).protocol(ip.icmp()));
+    }
     for (position, Allowed { peers, ports }) in allowed.iter().enumerate() {
         let peer = match peers {
             Peers::Any => Rule::of(ip),
             Peers::Range(range) if Ip::of_net(range) == ip => in_range(Rule::of(ip), *range),
             Peers::Range(_) => continue,
             Peers::Pods(addresses) => {
-                let (name, mut set) = (format!("{name}-{position}"), Set::of([ip.field()]));
+                let name = format!("{name}-{position}");
+                let mut set = Set::of([ip.field()]);
                 addresses
                     .iter()
                     .filter(|address| Ip::of(**address) == ip)
@@ -187,7 +195,7 @@ fn chain(
         match ports {
             None => rules.push(peer),
             Some(ports) => {
-                for (protocol, first, last) in ports {
+                for Ports { protocol, first, last } in ports {
                     rules.extend(peer.destination_ports(protocol_number(*protocol), *first..=*last));
                 }
             }

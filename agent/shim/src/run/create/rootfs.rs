@@ -68,7 +68,10 @@ impl Rootfs {
     fn attach(root: OwnedFd, at: &Path, all: Vec<Detached<'_>>) -> Result<Self, String> {
         let attached = File::open(at).and_then(|target| mounts::attach(&root, &target.into()));
         attached.during("mounting the root file system")?;
-        let (mut proc, mut dev, mut terminals, mut null) = (None, None, None, None);
+        let mut proc = None;
+        let mut dev = None;
+        let mut terminals = None;
+        let mut null = None;
         let mut to_seal = Vec::new();
         for detached in all {
             let destination = &detached.config.destination;
@@ -77,7 +80,8 @@ impl Rootfs {
             if detached.is_sealed_later {
                 to_seal.push(detached.mount.try_clone().during(mounting(detached.config))?);
             }
-            match destination.to_str().filter(|_| !detached.is_bind) {
+            let file_system_at = if detached.is_bind { None } else { destination.to_str() };
+            match file_system_at {
                 Some(PROC) => proc = proc.or(Some(detached.mount)),
                 Some(TERMINALS) => terminals = terminals.or(Some(detached.mount)),
                 Some(DEV) => {

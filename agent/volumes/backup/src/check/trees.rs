@@ -20,8 +20,14 @@ pub struct TreeCheck<'a> {
 
 impl<'a> TreeCheck<'a> {
     pub fn new(session: &'a Session<'a>, index: &'a Index) -> Self {
-        let (read, marked) = Default::default();
-        Self { session, index, reader: TreeReader::new(session, index), trusted_packs: 0, read, marked }
+        Self {
+            session,
+            index,
+            reader: TreeReader::new(session, index),
+            trusted_packs: 0,
+            read: Default::default(),
+            marked: Default::default(),
+        }
     }
 
     /// Skips the trees in so many first packs of the index.
@@ -30,7 +36,8 @@ impl<'a> TreeCheck<'a> {
     }
 
     pub fn walk(&mut self, backup: &str, root: Id) -> Result<(), Error> {
-        let (session, mut pending) = (self.session, vec![root]);
+        let session = self.session;
+        let mut pending = vec![root];
         while let Some(id) = pending.pop() {
             session.failure.check()?;
             let is_trusted =

@@ -18,7 +18,9 @@ pub fn keep_last_copies(
 ) -> Result<Option<Error>, Error> {
     let expired = packs.iter().zip(&*fates).filter(|(_, fate)| **fate == Fate::Delete);
     let leaving: HashSet<Id> = expired.flat_map(|(pack, _)| &pack.entry.blobs).map(|blob| blob.id).collect();
-    let (mut unpacker, mut damaged, mut damage) = (Unpacker::new(session), HashSet::new(), None);
+    let mut unpacker = Unpacker::new(session);
+    let mut damaged = HashSet::new();
+    let mut damage = None;
     for (pack, needed) in packs.iter().zip(needed) {
         let copies = || needed.iter().map(|(_, blob)| blob).filter(|blob| leaving.contains(&blob.id));
         let Some(end) = copies().map(Location::end).max() else { continue };
@@ -38,18 +40,26 @@ pub fn keep_last_copies(
     Ok(damage)
 }
 
+/// A pack whose needed blobs move to new packs.
+pub struct DuePack<'a> {
+    pub id: Id,
+    pub needed: &'a [(BlobKind, Location)],
+    pub fate: &'a mut Fate,
+}
+
 /// Copies these blobs of these packs to new ones, which are added to `written`. A damaged pack is kept as it is,
 /// and is reported once: from then on verifications say which backups it harms.
 pub fn repack<'a>(
     session: &Session,
-    packs: impl Iterator<Item = (Id, &'a [(BlobKind, Location)], &'a mut Fate)>,
+    packs: impl Iterator<Item = DuePack<'a>>,
     written: &mut Vec<IndexedPack>,
     damage: &mut Option<Error>,
 ) -> Result<(), Error> {
     let mut unpacker = Unpacker::new(session);
     let mut store = |builder| session.write_pack(builder).map(|entry| written.push(entry));
-    let (mut data, mut trees) = (PackBuilder::default(), PackBuilder::default());
-    for (id, needed, fate) in packs {
+    let mut data = PackBuilder::default();
+    let mut trees = PackBuilder::default();
+    for DuePack { id, needed, fate } in packs {
         let was_known = session.seen().damaged.contains(&id);
         let bytes = session.read_pack(id, 0, needed.iter().map(|(_, blob)| blob.end()).max().unwrap_or_default())?;
         if let Err(error) = needed.iter().try_for_each(|(_, blob)| unpacker.unpack(id, 0, &bytes, blob).map(drop)) {

@@ -54,10 +54,12 @@ pub fn prune(session: &Session, lock: &Lock, haste: Haste) -> Result<Pruned, Err
 }
 
 fn prune_once(session: &Session, lock: &Lock, snapshots: &mut Snapshots, haste: Haste) -> Result<Pruned, Error> {
-    let (survey, now) = (Survey::take(session, snapshots)?, session.clock.now());
+    let survey = Survey::take(session, snapshots)?;
+    let now = session.clock.now();
     let usage = survey.usage(session);
     let Survey { packs, mut files, needed } = survey;
-    let (mut fates, mut spare) = (plan::plan(&usage, now), plan::spare(&usage, now));
+    let mut fates = plan::plan(&usage, now);
+    let mut spare = plan::spare(&usage, now);
     match haste {
         Haste::IfEmpty if snapshots.intact.is_empty() && lock.check_others() == Ok(true) => {
             fates.fill(Fate::Delete);
@@ -74,12 +76,12 @@ fn prune_once(session: &Session, lock: &Lock, snapshots: &mut Snapshots, haste: 
 
     // First, because a full store takes no new file.
     let expired = packs.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Delete);
-    session.in_parallel(&Vec::from_iter(expired), |(pack, _), _| {
+    session.in_parallel(&expired.into_iter().collect::<Vec<_>>(), |(pack, _), _| {
         lock.remove(Name { kind: Kind::Pack, id: pack.entry.id })
     })?;
     let mut entries = Vec::new();
     let due = packs.iter().zip(&needed).zip(&mut fates).filter(|(_, fate)| **fate == Fate::Repack);
-    let due = due.map(|((pack, needed), fate)| (pack.entry.id, &needed[..], fate));
+    let due = due.map(|((pack, needed), fate)| copies::DuePack { id: pack.entry.id, needed: &needed[..], fate });
     if let Err(error) = copies::repack(session, due, &mut entries, &mut failure) {
         cancel_repack(&mut fates);
         failure = Some(error);
@@ -108,7 +110,9 @@ fn cancel_repack(fates: &mut [Fate]) {
 fn changed_entries(packs: Vec<Pack>, fates: &[Fate], files: &mut [File], now: Timestamp) -> Vec<IndexedPack> {
     for (pack, fate) in packs.iter().zip(fates) {
         let was = if pack.is_marked { pack.entry.time.map(Fate::Marked) } else { Some(Fate::Keep) };
-        pack.file.into_iter().for_each(|file| files[file].is_outdated |= was != Some(*fate));
+        if let Some(file) = pack.file {
+            files[file].is_outdated |= was != Some(*fate);
+        }
     }
     // Each backup adds a small file.
     if files.iter().filter(|file| file.blobs < INDEX_BLOBS).count() > 1 {

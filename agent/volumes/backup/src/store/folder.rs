@@ -32,7 +32,8 @@ impl Folder {
 
     /// The reader's limit is the number of bytes that it has.
     pub fn reader(&self, name: Name, range: Option<Range<u64>>) -> Result<Option<Take<File>>, Error> {
-        let (path, range) = (self.path_of(name), range.unwrap_or(0..u64::MAX));
+        let path = self.path_of(name);
+        let range = range.unwrap_or(0..u64::MAX);
         let open = || {
             let mut file = File::open(&path)?;
             let end = range.end.min(file.metadata()?.len());
@@ -125,7 +126,10 @@ impl Store for Folder {
 
 /// Creates the folder and its parents durably.
 fn make_folder(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    let Some(parent) = path.parent() else { return Ok(()) };
+    if path.is_dir() {
+        return Ok(());
+    }
     make_folder(parent)?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),

@@ -18,7 +18,8 @@ pub struct Capture(PassSummary);
 impl Capture {
     /// `live` are the figures of the live pass before it.
     pub fn begin(live: PassSummary, out: &mut dyn Write) -> Result<Self, Error> {
-        let (PassSummary { files, size, .. }, mut frames) = (live, FrameWriter::new(out));
+        let PassSummary { files, size, .. } = live;
+        let mut frames = FrameWriter::new(out);
         frames.push(&Record::Begin { kind: Pass::Last, files, size })?;
         frames.flush()?;
         Ok(Self(PassSummary { read: 0, sent: 0, ..live }))
@@ -29,7 +30,9 @@ impl Capture {
         let before = self.0.read;
         self.step(source, Pass::Live, out, progress, |sender| {
             let Source { root, table, traced: Some(traced), .. } = &*sender.source else { return Ok(()) };
-            let (lister, mut files, mut buffer) = (Lister::new(root)?, Vec::new(), vec![0; CHUNK]);
+            let lister = Lister::new(root)?;
+            let mut files = Vec::new();
+            let mut buffer = vec![0; CHUNK];
             for path in traced.written_paths() {
                 let found = lister.look_at(&path)?.zip(table.get(&path));
                 files.extend(found.filter(|(entry, id)| {
@@ -57,14 +60,17 @@ impl Capture {
                 };
             sender.compare(&entries, plan)?;
             sender.check_unchanged(&entries)?;
-            sender.source.traced.iter_mut().for_each(|traced| traced.end_round());
+            if let Some(traced) = &mut sender.source.traced {
+                traced.end_round();
+            }
             Ok(())
         })
     }
 
     /// The digest covers the whole table, so it is computed when the writers run again.
     pub fn end(self, source: &Source, out: &mut dyn Write) -> Result<(), Error> {
-        let (table, mut frames) = (source.table()?, FrameWriter::resume(out));
+        let table = source.table()?;
+        let mut frames = FrameWriter::resume(out);
         let digest = Some(digest(table, table.names().map(|(path, id)| (&**path, id))));
         frames.push(&Record::End { read: self.0.read, digest })?;
         frames.flush()
@@ -79,7 +85,9 @@ impl Capture {
         work: impl FnOnce(&mut Sender<'_, '_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.0 = source.attempt(progress, |source| {
-            source.traced.iter_mut().for_each(|traced| traced.update());
+            if let Some(traced) = &mut source.traced {
+                traced.update();
+            }
             let out = Output::Stream(FrameWriter::resume(out));
             let mut sender = Sender { source, out, progress, summary: PassSummary { kind, ..self.0 } };
             work(&mut sender)?;

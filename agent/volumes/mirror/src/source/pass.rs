@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::plan::{Plan, Removal, Target, plan};
 use super::settle::is_current;
-use super::{Output, Source, Traced, delta};
+use super::{Output, Source, delta};
 use crate::digest::{Digest, digest};
 use crate::disk::{CHUNK, Entry, find_change, scan};
 use crate::hash::random;
@@ -29,7 +29,9 @@ struct Parking {
 }
 
 pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
-    source.traced.iter_mut().for_each(Traced::begin_round);
+    if let Some(traced) = &mut source.traced {
+        traced.begin_round();
+    }
     let (entries, plan) = scan_all(source, kind, progress)?;
     if let Some(traced) = &mut source.traced {
         traced.index(&entries);
@@ -97,7 +99,8 @@ fn note_unsettled(source: &mut Source, entries: &[Entry], targets: &[Target]) {
 impl Sender<'_, '_> {
     /// Makes the copy equal to these entries. Returns the inode of the copy for each.
     pub fn compare(&mut self, entries: &[Entry], plan: Plan) -> Result<Vec<Target>, Error> {
-        let (Plan { mut targets, removals, anchors }, mut buffer) = (plan, vec![0; CHUNK]);
+        let Plan { mut targets, removals, anchors } = plan;
+        let mut buffer = vec![0; CHUNK];
         let mut parking = self.remove_names(removals)?;
         self.add_names(entries, &mut targets, anchors, &mut parking, &mut buffer)?;
         if let Output::Folder { writer, .. } = &mut self.out {
@@ -171,7 +174,9 @@ impl Sender<'_, '_> {
                 targets[first].inode = Some(id);
                 is_compared[first] = true;
             }
-            if let Some(id) = targets[first].inode.filter(|_| entry.links > 1) {
+            if let Some(id) = targets[first].inode
+                && entry.links > 1
+            {
                 anchors.entry(id).or_insert_with(|| entry.path.clone());
             }
         }

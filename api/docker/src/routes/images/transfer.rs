@@ -126,7 +126,10 @@ pub(crate) fn with_user_agent(auth: Option<RegistryAuth>, agent: &str) -> Option
         serde_json::from_slice(&BASE64_URL_SAFE.decode(text).or_else(|_| BASE64_STANDARD.decode(text)).ok()?).ok()
     };
     let fields: Option<serde_json::Map<_, _>> = auth.as_ref().map_or_else(|| Some(Default::default()), read);
-    let Some(mut fields) = fields.filter(|_| !agent.is_empty()) else { return auth };
+    if agent.is_empty() {
+        return auth;
+    }
+    let Some(mut fields) = fields else { return auth };
     fields.insert("useragent".into(), agent.into());
     Some(RegistryAuth(BASE64_URL_SAFE.encode(serde_json::Value::Object(fields).to_string())))
 }
@@ -185,7 +188,8 @@ async fn search(
 
 fn search_filter(filters: &Filters) -> Result<impl Fn(&FoundRepository) -> bool + use<>, ApiError> {
     filters.only(&["is-automated", "is-official", "stars"])?;
-    let (automated, official) = (filters.flag("is-automated")?, filters.flag("is-official")?);
+    let automated = filters.flag("is-automated")?;
+    let official = filters.flag("is-official")?;
     let mut stars = 0;
     for text in filters.get("stars") {
         let least: u64 = text.parse().map_err(|_| ApiError::bad_request(format!("invalid filter 'stars=[{text}]'")))?;
@@ -226,7 +230,8 @@ fn import_download(app: App, mut query: CreateQuery, archive: RemoteArchive) -> 
         query.message = format!("Imported from {url}");
     }
     let (lines, shown) = mpsc::channel(QUEUE);
-    let (progress, mut read) = (lines.clone(), 0);
+    let progress = lines.clone();
+    let mut read = 0;
     let content = content.inspect(move |chunk| {
         read += chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
         let bytes = Some((read, size.unwrap_or(read)));

@@ -15,12 +15,18 @@ pub const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+pr
 const STRATEGY: &str = "x-kubernetes-patch-strategy";
 const IDENTITY: &str = "x-kubernetes-group-version-kind";
 
+struct FieldStrategy {
+    message: &'static str,
+    field: &'static str,
+    strategy: &'static str,
+}
+
 /// The fields with further strategies than `fields.txt` has. kubectl computes its patches from them.
-const STRATEGIES: [(&str, &str, &str); 4] = [
-    ("apps/v1.DeploymentSpec", "strategy", "retainKeys"),
-    ("policy/v1.PodDisruptionBudgetSpec", "selector", "replace"),
-    ("v1.PodSpec", "resourceClaims", "merge,retainKeys"),
-    ("v1.PodSpec", "volumes", "merge,retainKeys"),
+const STRATEGIES: [FieldStrategy; 4] = [
+    FieldStrategy { message: "apps/v1.DeploymentSpec", field: "strategy", strategy: "retainKeys" },
+    FieldStrategy { message: "policy/v1.PodDisruptionBudgetSpec", field: "selector", strategy: "replace" },
+    FieldStrategy { message: "v1.PodSpec", field: "resourceClaims", strategy: "merge,retainKeys" },
+    FieldStrategy { message: "v1.PodSpec", field: "volumes", strategy: "merge,retainKeys" },
 ];
 
 pub fn document(world: &World, custom: &[Kind]) -> Value {
@@ -49,7 +55,7 @@ fn builtin() -> Map<String, Value> {
             schema["properties"][field][STRATEGY] = json!("merge");
             keys.iter().for_each(|key| schema["properties"][field]["x-kubernetes-patch-merge-key"] = json!(key));
         }
-        for (_, field, strategy) in STRATEGIES.iter().filter(|(of, ..)| of == name) {
+        for FieldStrategy { field, strategy, .. } in STRATEGIES.iter().filter(|one| one.message == *name) {
             schema["properties"][field][STRATEGY] = json!(strategy);
         }
     }
@@ -90,14 +96,13 @@ fn downgrade(schema: &mut Value) {
             .any(|key| schema[key] == true)
     };
     let is_optional = |field: &Value| field["nullable"] == true || field.get("default").is_some();
-    let optional = Vec::from_iter(
-        schema["properties"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(_, field)| is_optional(field))
-            .map(|(name, _)| json!(name)),
-    );
+    let optional: Vec<_> = schema["properties"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, field)| is_optional(field))
+        .map(|(name, _)| json!(name))
+        .collect();
     let is_open = is_open(schema);
     let Some(keywords) = schema.as_object_mut() else { return };
     keywords.retain(|key, _| match key.as_str() {
@@ -123,10 +128,11 @@ fn encode(document: &Value) -> Vec<u8> {
     };
     let path = |item: &Value| {
         let parameters = item["patch"]["parameters"].as_array().into_iter().flatten().flat_map(parameter);
-        field(8, &Vec::from_iter(parameters.chain(extensions(13, &item["patch"]))))
+        field(8, &parameters.chain(extensions(13, &item["patch"])).collect::<Vec<_>>())
     };
     let info = [text(1, &document["info"]["title"]), text(2, &document["info"]["version"])].concat();
-    let (paths, definitions) = (named(2, &document["paths"], path), named(1, &document["definitions"], schema));
+    let paths = named(2, &document["paths"], path);
+    let definitions = named(1, &document["definitions"], schema);
     [text(1, &document["swagger"]), field(2, &info), field(8, &paths), field(9, &definitions)].concat()
 }
 

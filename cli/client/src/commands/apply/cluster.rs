@@ -11,11 +11,11 @@ use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::container::RegistryAuth;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::settings::Values;
-use skep_stack::{Amendment, Answer, Exported, Progress, Request, Revision, StackContext};
+use skep_stack::{Amendment, Answer, Exported, Progress, Request, Revision, Rollback, StackContext};
 use tokio::time::Instant;
 
 use super::wait::{POLL, UNREACHABLE_TIMEOUT};
-use crate::client::{ApiError, Client, credentials, encode};
+use crate::client::{ApiError, Client, credentials, encode, is_not_found};
 
 /// How long an apply may stay at one step: longer than the leader repeats a removal.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -31,11 +31,13 @@ async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result
 }
 
 pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer> {
-    let mut answer = client.post("/skep/stacks/apply", request).await;
+    let query = if request.stop_at_dropped_hosts { "?stop_at_dropped_hosts=true" } else { "" };
+    let route = format!("/skep/stacks/apply{query}");
+    let mut answer = client.post(&route, request).await;
     // The leader may just have undone a release. After another client's revision, this is refused again.
     if answer.as_ref().is_err_and(|error| error.downcast_ref::<ApiError>().is_some_and(|error| error.status == 409)) {
         until_idle(client, &request.wanted.name, true).await?;
-        answer = client.post("/skep/stacks/apply", request).await;
+        answer = client.post(&route, request).await;
     }
     let in_doubt = |error: anyhow::Error| match request.dry_run || error.is::<ApiError>() {
         true => error,
@@ -89,17 +91,24 @@ pub async fn amendment(client: &Client, stack: &str) -> anyhow::Result<Amendment
     get(client, &path(stack, "amendment")).await
 }
 
+pub async fn rollback(client: &Client, stack: &str, rollback: Rollback) -> anyhow::Result<Request> {
+    let revision = rollback.revision.map(|number| format!("&revision={number}")).unwrap_or_default();
+    let route = path(stack, &format!("rollback?keep_secrets={}{revision}", rollback.keep_secrets));
+    match get(client, &route).await {
+        Err(error) if is_not_found(&error) => bail!(
+            "this manager runs an earlier release, which cannot roll back for this client; nothing was changed: use an \
+             upgraded manager, or the `skep` of the manager's release"
+        ),
+        answer => answer,
+    }
+}
+
 pub async fn release(client: &Client, stack: &str, number: u64) -> anyhow::Result<ReleaseStatus> {
     get(client, &path(stack, &format!("releases/{number}"))).await
 }
 
 pub async fn export(client: &Client, stack: &str, format: &str) -> anyhow::Result<Exported> {
     get(client, &path(stack, &format!("export?format={format}"))).await
-}
-
-/// Stops the apply that is in progress.
-pub async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
-    client.call(Method::DELETE, &path(stack, "apply"), None).await.map(drop)
 }
 
 /// The last apply of a stack, while the cluster remembers it.
@@ -122,7 +131,9 @@ pub async fn until_idle(client: &Client, stack: &str, is_quiet: bool) -> anyhow:
 pub async fn until_ended(client: &Client, stack: &str, apply: u64, is_quiet: bool) -> anyhow::Result<Vec<String>> {
     let bar = if is_quiet { ProgressBar::hidden() } else { ProgressBar::new(1) };
     bar.set_style(ProgressStyle::with_template("[{bar:30}] {pos}/{len} steps").expect("the template is ours"));
-    let (mut answered, mut moved, mut pending) = (Instant::now(), Instant::now(), usize::MAX);
+    let mut answered = Instant::now();
+    let mut moved = Instant::now();
+    let mut pending = usize::MAX;
     loop {
         // The daemon holds each request for a moment.
         let progress = match get::<Option<Progress>>(client, &path(stack, &format!("progress?apply={apply}"))).await {
@@ -140,7 +151,8 @@ pub async fn until_ended(client: &Client, stack: &str, apply: u64, is_quiet: boo
         }
         answered = Instant::now();
         if progress.pending != pending {
-            (moved, pending) = (answered, progress.pending);
+            moved = answered;
+            pending = progress.pending;
         } else if moved.elapsed() > STALL_TIMEOUT {
             bail!("the apply is stuck with {pending} of {} steps left: see the log of the leader", progress.steps);
         }

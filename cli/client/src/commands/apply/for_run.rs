@@ -84,14 +84,15 @@ pub async fn prepare(client: &Client, key: &str, environment: &project::Environm
     let key = project::key_in(&stack, key);
     let name = service_name(&stack, key);
     let mut inputs = InputFlags::of_directory(environment.clone());
-    (inputs.service, inputs.profile) = (vec![key.to_owned()], vec!["*".to_owned()]);
+    inputs.service = vec![key.to_owned()];
+    inputs.profile = vec!["*".to_owned()];
     // It may be the name or the id of another service.
     let lacks_it = |files: skep_manifest::Stack| files.parts.services.iter().all(|one| one.key != key);
     if project::service(client, key).await?.is_some() || inputs.gather()?.open().read(&[]).is_ok_and(lacks_it) {
         return Ok(Edits::default());
     }
     if !is_started(client, &stack, &name).await? {
-        return apply_idle(client, inputs, (key, &name)).await.map(|()| Edits::default());
+        return apply_idle(client, inputs, key, &name).await.map(|()| Edits::default());
     }
     // The files of such a stack are those of its repository, and its variables are stored.
     let followed = crate::commands::follow::list(client).await.unwrap_or_default();
@@ -128,7 +129,7 @@ async fn edits(client: &Client, inputs: &InputFlags, name: &str) -> anyhow::Resu
     Ok(edits)
 }
 
-async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &str)) -> anyhow::Result<()> {
+async fn apply_idle(client: &Client, inputs: InputFlags, key: &str, name: &str) -> anyhow::Result<()> {
     let how = ApplyOptions::of_deploy(false, false, false, ResolveImage::default()).quietly(true);
     let command = ApplyCommand { no_build: false, ..ApplyCommand::of_deploy(inputs, how) };
     let (mut files, last) = read(&command.inputs, client, command.how.how(), command.how.reading()).await?;
@@ -137,7 +138,8 @@ async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &st
         let own = &spec.annotations.name;
         if own == name {
             ensure!(matches!(spec.mode, ServiceMode::Replicated { .. }), "{key} is a job or global: apply it first");
-            (spec.mode, spec.task.pre_deploy) = (IDLE, Vec::new());
+            spec.mode = IDLE;
+            spec.task.pre_deploy = Vec::new();
         } else if project::service(client, own).await?.is_some() {
             present.push(own.clone());
         }
@@ -145,8 +147,7 @@ async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &st
     files.leave_alone(present);
     files.checkout.iter_mut().for_each(|checkout| checkout.is_for_run = true);
     eprintln!("skep: applying {name} without replicas, and what it depends on");
-    let applied =
-        build_and_apply(&command, client, (files, format!("service run {key}, without replicas")), last).await;
+    let applied = build_and_apply(&command, client, files, format!("service run {key}, without replicas"), last).await;
     applied.with_context(|| format!("`skep apply --service {key}` has the flags that this may need"))
 }
 

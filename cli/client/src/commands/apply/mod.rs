@@ -176,17 +176,19 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     }
     let ApplyCommand { inputs, how: flags, .. } = &command;
     if command.dry_run {
-        return show_plan(client, (inputs, &command.files), (flags.how(), &flags.accept_loss), flags.output).await;
+        return show_plan(client, inputs, &command.files, flags.how(), &flags.accept_loss, flags.output).await;
     }
     let (stack, last) = read(inputs, client, flags.how(), flags.reading()).await?;
-    build_and_apply(&command, client, (stack, inputs.names().join(", ")), last).await
+    build_and_apply(&command, client, stack, inputs.names().join(", "), last).await
 }
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
     show_plan(
         client,
-        (&flags.inputs, &FileFlags::default()),
-        (How { force: false, prune: Prune::Owned }, &[]),
+        &flags.inputs,
+        &FileFlags::default(),
+        How { force: false, prune: Prune::Owned },
+        &[],
         flags.output,
     )
     .await
@@ -194,8 +196,10 @@ pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
 
 async fn show_plan(
     client: &Client,
-    (inputs, sent): (&InputFlags, &FileFlags),
-    (how, accepted): (How, &[String]),
+    inputs: &InputFlags,
+    sent: &FileFlags,
+    how: How,
+    accepted: &[String],
     output: Output,
 ) -> anyhow::Result<()> {
     let (stack, last) = read(inputs, client, how, Reading::ForPlan).await?;
@@ -239,7 +243,8 @@ async fn read(
     reading: Reading,
 ) -> anyhow::Result<(Stack, Option<Revision>)> {
     let mut given = inputs.gather()?;
-    let (mut last, mut notes) = (Ok(None), Vec::new());
+    let mut last = Ok(None);
+    let mut notes = Vec::new();
     if let Some(name) = Some(given.open()).filter(|opened| opened.is_named).map(|opened| opened.name) {
         if inputs.environment.is_preview() {
             let is_own = given.production(&name).as_deref() == skep_proto::model::stack::previews::project_of(&name);
@@ -261,9 +266,10 @@ async fn read(
     }
     let opened = given.open();
     // With `--prune`, objects that came from other files are removed, so they must not be referenced.
-    let objects =
-        last.iter().flatten().next().filter(|_| how.prune != Prune::Labelled).map(|last| &last.wanted.objects[..]);
-    let objects = objects.unwrap_or_default();
+    let objects = match &last {
+        Ok(Some(last)) if how.prune != Prune::Labelled => &last.wanted.objects[..],
+        _ => &[],
+    };
     let cluster = match &last {
         _ if !(opened.is_sound() && opened.has_manifests(objects)) => StackContext::default(),
         Ok(_) => cluster::context(client, &opened.name).await?,
@@ -275,7 +281,9 @@ async fn read(
         stack.select(&inputs.service).map_err(|why| anyhow::anyhow!("--service: {why}"))?;
     }
     checkout::inspect(&mut stack, client, &inputs.import)?;
-    if let (Some(production), false) = (given.production(&stack.name), inputs.is_of_repository()) {
+    if let Some(production) = given.production(&stack.name)
+        && !inputs.is_of_repository()
+    {
         checkout::keep_apart(&mut stack, &production, client).await?;
     }
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
@@ -297,21 +305,20 @@ async fn last_revision(client: &Client, stack: &str, reading: Reading) -> anyhow
 async fn build_and_apply(
     command: &ApplyCommand,
     client: &Client,
-    (mut stack, source): (Stack, String),
+    mut stack: Stack,
+    source: String,
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
     production_dotenv::check(&stack, !command.no_build)?;
     let offers = command.files.offers(stack.checkout.as_ref())?;
-    if let (Some(last), Some(_)) = (&last, &stack.checkout) {
-        let dropped = hints::dropped_hosts(&skep_proto::model::stack::wanted::Wanted::from(&stack), &last.wanted);
-        may_drop(&dropped, command.how.output == Output::Text && !command.watch && crate::terminal::can_ask())?;
-    }
     if !command.no_build {
         builds::keep_apart(&mut stack);
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
     let request = Request::of(&stack, source, last.as_ref());
-    apply(client, Request { offers, ..request }, Some(&stack), &command.how).await
+    let can_ask = command.how.output == Output::Text && !command.watch && crate::terminal::can_ask();
+    let stop_at_dropped_hosts = can_ask && stack.checkout.is_some();
+    apply(client, Request { offers, stop_at_dropped_hosts, ..request }, Some(&stack), &command.how).await
 }
 
 /// Has the cluster apply a stack, and waits for it and for the services. `files` is `None` for a rollback.
@@ -336,10 +343,16 @@ pub async fn apply(
         ..request
     };
     let mut answer = files::submit(client, &mut request, flags.quiet).await?;
+    let confirmed = if request.stop_at_dropped_hosts { answer.dropped_hosts.warning() } else { None };
+    if let Some(warning) = &confirmed {
+        ensure!(super::confirm(&format!("{}.", super::capitalized(warning)))?, "nothing was changed");
+        request.stop_at_dropped_hosts = false;
+        answer = files::submit(client, &mut request, flags.quiet).await?;
+    }
     let can_ask = flags.output == Output::Text && crate::terminal::can_ask();
     if can_ask && may_allow(&answer)? {
         for (node, words) in &answer.allowances.nodes {
-            super::node::policy(client, node, &Vec::from_iter(words.clone()), &[]).await?;
+            super::node::policy(client, node, &words.clone().into_iter().collect::<Vec<_>>(), &[]).await?;
         }
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
@@ -358,6 +371,7 @@ pub async fn apply(
     if !flags.quiet {
         print(&answer, flags.output)?;
     }
+    answer.warnings.retain(|warning| confirmed.as_ref() != Some(warning));
     answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
     let Accepted { apply, release, .. } = answer.accepted.context("the daemon did not accept the apply")?;
     let show = match flags.output {
@@ -377,7 +391,7 @@ pub async fn apply(
     // Without a release, nothing has changed and no service is awaited.
     let Some(number) = release else { return Ok(()) };
     let stopped = || "stopped waiting; the cluster has all changes, and continues to apply them".to_owned();
-    interrupt.or(wait::wait(client, (&request.wanted, number), flags.wait, timeout, show), stopped).await
+    interrupt.or(wait::wait(client, &request.wanted, number, flags.wait, timeout, show), stopped).await
 }
 
 /// The failures of an apply, and what the user can do.
@@ -415,26 +429,15 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
     if refusals.is_empty() || allowances.refusals < refusals.len() {
         return Ok(false);
     }
-    let lines = Vec::from_iter(refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)));
+    let lines: Vec<_> = refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)).collect();
     super::confirm(&format!(
         "{}\nskep can run that command now. The allowance then holds for all services on that node.",
         lines.join("\n")
     ))
 }
 
-/// Such as when the variables of staging are applied to production. A script only gets a warning.
-fn may_drop(hosts: &[String], can_ask: bool) -> anyhow::Result<()> {
-    let text = format!("after this apply, the stack no longer serves {}", skep_proto::text::listed(hosts, "and"));
-    match can_ask {
-        _ if hosts.is_empty() => {}
-        true => ensure!(super::confirm(&format!("{}.", super::capitalized(&text)))?, "nothing was changed"),
-        false => eprintln!("warning: {text}"),
-    }
-    Ok(())
-}
-
 fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {
-    let lines = Vec::from_iter(losses.iter().map(|loss| skep_proto::text::printable(&loss.text)));
+    let lines: Vec<_> = losses.iter().map(|loss| skep_proto::text::printable(&loss.text)).collect();
     super::confirm(&format!("This apply loses data or settings:\n  {}", lines.join("\n  ")))
 }
 

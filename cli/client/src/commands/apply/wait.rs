@@ -62,14 +62,17 @@ pub enum Until {
 /// A release that has failed or is superseded, the time limit, and a cluster that is unreachable for long.
 pub async fn wait(
     client: &Client,
-    (wanted, number): (&Wanted, u64),
+    wanted: &Wanted,
+    number: u64,
     until: Until,
     timeout: Duration,
     show: Show,
 ) -> anyhow::Result<()> {
     let stack = &wanted.name;
-    let (mut progress, mut logs) = (Progress::new(show), FailureLogs::default());
-    let (start, mut was_serving) = (Instant::now(), false);
+    let mut progress = Progress::new(show);
+    let mut logs = FailureLogs::default();
+    let start = Instant::now();
+    let mut was_serving = false;
     let mut answered = start;
     loop {
         let began = Instant::now();
@@ -123,7 +126,7 @@ pub async fn wait(
                 }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
                 let advice = hints::about_owners(wanted, &failure.service, &report.lines).unwrap_or_default() + &advice;
-                let undo = String::from_iter(failure.outcome(stack).iter().map(|line| format!("\n{line}")));
+                let undo: String = failure.outcome(stack).iter().map(|line| format!("\n{line}")).collect();
                 bail!("{failure}{report}{advice}{undo}");
             }
         }
@@ -150,7 +153,9 @@ struct Report {
 
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.end.iter().try_for_each(|end| write!(f, "\n  {end}"))?;
+        if let Some(end) = &self.end {
+            write!(f, "\n  {end}")?;
+        }
         if !self.lines.is_empty() {
             f.write_str("\n  the last lines of its log:")?;
         }

@@ -41,7 +41,7 @@ pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {
     let files = contexts.join("tls").join(id).join("docker");
     let existing = |name: &str| -> Option<PathBuf> { Some(files.join(name)).filter(|path| path.exists()) };
     let skips = endpoint["SkipTLSVerify"].as_bool().unwrap_or(false);
-    let ca = existing("ca.pem").filter(|_| !skips);
+    let ca = if skips { None } else { existing("ca.pem") };
     let own = existing("cert.pem").zip(existing("key.pem"));
     ensure!(
         ca.is_some() || own.is_none() || skips,
@@ -54,7 +54,8 @@ pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {
 
 /// The command that makes a context of one or more managers.
 pub fn create_command(name: &str, hosts: &[String]) -> String {
-    let (first, all) = (format!("host={}", hosts[0]), format!("{MANAGERS} {}", hosts.join(" ")));
+    let first = format!("host={}", hosts[0]);
+    let all = format!("{MANAGERS} {}", hosts.join(" "));
     format!("docker context create {name} --docker {} --description {}", quote(&first), quote(&all))
 }
 

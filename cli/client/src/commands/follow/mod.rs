@@ -17,7 +17,7 @@ use skep_stack::follow::{FollowOption, FollowRequest, Followed, Following};
 
 use self::retry::DeployFlags;
 use super::project::EnvironmentFlag;
-use crate::client::{Client, encode, is_not_found};
+use crate::client::{Client, encode};
 use crate::output::advise;
 
 const DEFAULT_INTERVAL: &str = "1m";
@@ -110,15 +110,6 @@ pub async fn run(action: FollowAction, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Before a stack is removed, or the next commit would create it again. Returns whether it had a repository,
-/// variables or rights.
-pub async fn forget(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    match client.call(Method::DELETE, &format!("{}?settings=true", path(stack)), None).await {
-        Err(error) if is_not_found(&error) => Ok(false),
-        removed => removed.map(|_| true),
-    }
-}
-
 async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
     let read = |file: Option<PathBuf>| {
         let text =
@@ -154,7 +145,9 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
         flags: Some(flags.deploy.once()?).filter(|once| *once != ApplyFlags::default()),
     };
     let Followed { following, hook_secret } = serde_json::from_slice(&client.post(&path(stack), &request).await?)?;
-    following.deploy_key.iter().for_each(|key| println!("Deploy key:     {key}"));
+    if let Some(key) = &following.deploy_key {
+        println!("Deploy key:     {key}");
+    }
     println!("Webhook:        https://MANAGER:7443/skep/hooks/{stack}, where the daemon has --dashboard");
     println!("                The git server must trust `skep swarm ca`, or the daemon needs --dashboard-cert.");
     println!("Webhook secret: {hook_secret}");

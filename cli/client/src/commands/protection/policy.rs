@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
-use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
+use skep_core::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupHistory, TargetSummary};
 use skep_proto::model::protection::Protection;
@@ -23,7 +23,8 @@ use crate::output::format::Format;
 use crate::output::table::Table;
 
 /// The managers take several steps from a policy to a standby, and nodes report between them.
-const SETTLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const SETTLE_SHORT: Duration = Duration::from_secs(1);
+const SETTLE_LONG: Duration = Duration::from_secs(5);
 
 /// Options that are not given stay as they are; an empty value undoes one.
 #[derive(Debug, Args)]
@@ -131,13 +132,12 @@ pub async fn protect(flags: ProtectFlags, client: &Client) -> anyhow::Result<()>
     }
     let exposure = until_in_force(client, &stack).await?;
     show(&exposure, None)?;
-    let lone = Vec::from_iter(
-        exposure
-            .data
-            .iter()
-            .filter(|one| one.has_one_copy() && !one.is_declined && !one.is_image)
-            .map(|one| &*one.name),
-    );
+    let lone: Vec<_> = exposure
+        .data
+        .iter()
+        .filter(|one| one.has_one_copy() && !one.is_declined && !one.is_image)
+        .map(|one| &*one.name)
+        .collect();
     ensure!(lone.is_empty(), "the policy is stored, but this data still has one copy: {}", printable(&lone.join(", ")));
     ensure!(exposure.points.history.failure.is_none(), "the policy is stored, but the backup has failed");
     Ok(())
@@ -151,7 +151,7 @@ async fn check_target(client: &Client, stack: &str, policy: &Policy) -> anyhow::
     }
     let default: Option<Policy> = client.get("/skep/protection/policy").await?;
     let exposure: Exposure = client.get(&route(stack)).await?;
-    let names = Vec::from_iter(targets.into_iter().map(|target| target.name));
+    let names: Vec<_> = targets.into_iter().map(|target| target.name).collect();
     ensure!(
         names.contains(&exposure.points.history.target) || default.is_some_and(|default| !lacks_target(&default)),
         "the cluster has several backup targets ({}): choose one with --target",
@@ -166,19 +166,20 @@ fn lacks_target(policy: &Policy) -> bool {
 }
 
 async fn until_in_force(client: &Client, stack: &str) -> anyhow::Result<Exposure> {
-    let (began, mut quiet_since) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut quiet_since = Instant::now();
     wait(client, &route(stack), stack, |exposure: &Exposure| {
         let copying =
             exposure.data.iter().find(|one| one.obstacle == Some(Obstacle::Copying)).and_then(Exposed::explanation);
         let is_due =
-            wants_backups(exposure) && exposure.points.history.scheduled_since.0 == 0 && began.elapsed() < SETTLE.1;
+            wants_backups(exposure) && exposure.points.history.scheduled_since.0 == 0 && began.elapsed() < SETTLE_LONG;
         if let Some(text) = copying.or_else(|| exposure.points.running().map(Job::activity)) {
             quiet_since = Instant::now();
             return Some(text);
         }
         let may_change =
             exposure.data.iter().any(|one| matches!(one.obstacle, Some(Obstacle::NoNode | Obstacle::Apart)));
-        (is_due || quiet_since.elapsed() < if may_change { SETTLE.1 } else { SETTLE.0 })
+        (is_due || quiet_since.elapsed() < if may_change { SETTLE_LONG } else { SETTLE_SHORT })
             .then(|| "checking the copies".to_owned())
     })
     .await
@@ -191,7 +192,8 @@ fn wants_backups(exposure: &Exposure) -> bool {
 fn costs(exposure: &Exposure) -> Vec<String> {
     let Protection { standbys, interval, capture, .. } = exposure.protection().unwrap_or_default();
     let data = exposure.data.iter().filter(|one| !one.is_image && !one.is_declined && !one.node.is_empty());
-    let (nodes, mut lines) = (BTreeSet::from_iter(data.map(|one| &one.node)).len(), Vec::new());
+    let nodes = data.map(|one| &one.node).collect::<BTreeSet<_>>().len();
+    let mut lines = Vec::new();
     let has_claims = exposure.data.iter().any(|one| one.name == OBJECTS);
     if standbys > 0 && nodes > 1 && !has_claims {
         lines.push(format!(
@@ -199,7 +201,8 @@ fn costs(exposure: &Exposure) -> Vec<String> {
         ));
     }
     if standbys > 0 && nodes > 0 {
-        let (every, limit) = (format_duration(interval), format_duration(capture.max_pause));
+        let every = format_duration(interval);
+        let limit = format_duration(capture.max_pause);
         lines.push(format!("Each standby needs the data's size on its node. Every {every} the services with data are frozen for a moment, {limit} at most."));
     }
     if wants_backups(exposure) && nodes > 0 {
@@ -229,8 +232,8 @@ pub fn show(exposure: &Exposure, format: Option<&str>) -> anyhow::Result<()> {
 
 fn remarks(exposure: &Exposure) -> Vec<String> {
     let Exposure { stack, points, .. } = exposure;
-    let mut lines =
-        Vec::from_iter(exposure.data.iter().filter_map(Exposed::explanation).map(|text| format!("{text}.")));
+    let mut lines: Vec<_> =
+        exposure.data.iter().filter_map(Exposed::explanation).map(|text| format!("{text}.")).collect();
     if exposure.data.iter().any(|one| matches!(one.if_node_dies, IfNodeDies::Standby { is_automatic: false, .. })) {
         lines.push("A manual failover is `skep volume failover`. Automatic failover needs three nodes, a leader after the loss, all data in volumes, and a copy within --max-loss.".into());
     }

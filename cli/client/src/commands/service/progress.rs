@@ -79,7 +79,8 @@ pub async fn wait_until_converged(client: &Client, service: &str) -> anyhow::Res
 async fn wait(client: &Client, service: &str, failures: &[&str], shown: bool) -> anyhow::Result<()> {
     let bar = if shown { ProgressBar::new(1) } else { ProgressBar::hidden() };
     bar.set_style(ProgressStyle::with_template("{prefix} [{bar:30}] {pos}/{len} {msg}").expect("the template is ours"));
-    let (mut since, mut over): (Option<Instant>, Option<Instant>) = (None, None);
+    let mut since: Option<Instant> = None;
+    let mut over: Option<Instant> = None;
     let mut last_line = String::new();
     loop {
         let progress = fetch_progress(client, service).await?;
@@ -115,7 +116,8 @@ async fn wait(client: &Client, service: &str, failures: &[&str], shown: bool) ->
                 progress.trouble.unwrap_or_default()
             );
         }
-        match progress.given_up.filter(|_| progress.running < progress.wanted) {
+        let given_up = if progress.running < progress.wanted { progress.given_up } else { None };
+        match given_up {
             Some(time) if over.get_or_insert_with(Instant::now).elapsed() >= time => {
                 bar.abandon();
                 let why = progress.trouble.unwrap_or_default();

@@ -1,6 +1,5 @@
 //! Guards that cover less than they seem to, or that cannot work.
 
-use skep_cluster::admission::Review;
 use skep_proto::command_line::quote;
 use skep_proto::labels::{ROUTE_LABEL, STACK_LABEL};
 use skep_proto::model::route::filters::forward_auth::Server;
@@ -8,6 +7,7 @@ use skep_proto::model::route::{Route, Tls};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{NetworkId, Service, ServiceSpec};
 
+use crate::admission::review::Review;
 use crate::admission::routes::closed;
 use crate::gateway::renewal;
 use crate::gateway::status::lacks_authenticator;
@@ -62,11 +62,11 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
             )
         },
     ));
-    review.warnings.extend(as_authenticator(spec, (old, new), state));
+    review.warnings.extend(as_authenticator(spec, old, new, state));
 }
 
 /// Returns a warning if the change affects routes whose forward-auth asks this service.
-fn as_authenticator(spec: &ServiceSpec, (old, new): (&[Route], &[Route]), state: &State) -> Option<String> {
+fn as_authenticator(spec: &ServiceSpec, old: &[Route], new: &[Route], state: &State) -> Option<String> {
     let name = &spec.annotations.name;
     state.routes().find_map(|(guarded, of)| {
         let auth = guarded.forward_auth()?;
@@ -100,7 +100,7 @@ fn unanswered(route: &Route, state: &State) -> Option<String> {
 /// Describes the first way to bypass a guard for each of four kinds. The first three bypass a guard of this service: by
 /// another route, a published port, or a network. The fourth lets this service bypass the guard of another service.
 fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 4] {
-    let routes = Vec::from_iter(spec.routing().names.iter().zip(spec.routes()));
+    let routes: Vec<_> = spec.routing().names.iter().zip(spec.routes()).collect();
     let guarded = || routes.iter().filter(|(_, route)| route.has_guard());
     // Skip numbered routes: they are the entries of a list in `x-route`, where it is obvious that each has its own
     // options.

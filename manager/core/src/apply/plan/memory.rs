@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::stack::wanted::directives::LifeCycle;
 
-use super::{Observed, Plan, Step, Wanted};
+use super::{Observed, Plan, PlanStep, Wanted};
 
 /// The content of the next revision: the given files, and the remaining objects of earlier files.
 pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
@@ -26,8 +26,8 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
         .retain(|name, own| *own == LifeCycle::Swarm || super::life_cycle::restarts_in_place(plan, name, observed));
     let is_removed = |kind: &str, name: &str| {
         plan.steps.iter().any(|step| match step {
-            Step::RemoveService { name: gone, .. } => kind == "service" && gone == name,
-            Step::RemoveNetwork { name: gone, .. } => kind == "network" && gone == name,
+            PlanStep::RemoveService { name: gone, .. } => kind == "service" && gone == name,
+            PlanStep::RemoveNetwork { name: gone, .. } => kind == "network" && gone == name,
             _ => false,
         })
     };
@@ -41,7 +41,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
             whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
             whole.directives.life_cycles.extend(last.directives.life_cycles.get(name).map(|own| (name.clone(), *own)));
             whole.directives.builds.extend(last.directives.builds.get(name).map(|built| (name.clone(), built.clone())));
-            super::variables::keep(name, (last, wanted), &mut whole);
+            super::variables::keep(name, last, wanted, &mut whole);
             if !plan.followed.contains_key(name) {
                 whole.unsettled.extend(last.unsettled.get(name).map(|paths| (name.clone(), paths.clone())));
             }

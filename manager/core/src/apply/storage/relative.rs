@@ -11,7 +11,7 @@ use skep_proto::model::stack::wanted::checkout::{ClientPath, PathKind};
 use skep_proto::model::{Availability, ServiceSpec};
 
 use super::{Project, below, overlap, slug};
-use skep_cluster::apply::NodePath;
+use crate::apply::NodePath;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
@@ -132,7 +132,8 @@ impl Project<'_> {
         let mut asked = Vec::new();
         for member in &self.members {
             for (target, path) in &member.relative {
-                let (Some(present), found) = (&member.present, self.client_path(path)) else { continue };
+                let Some(present) = &member.present else { continue };
+                let found = self.client_path(path);
                 let Some(source) = member.present_mount(target).and_then(Mount::host_path) else { continue };
                 let may_be = RelativeMount { path: path.clone(), ..RelativeMount::default() }.may_be(source);
                 let is_recorded = member.record().is_some_and(|record| record.relative_at(target).is_some());
@@ -162,7 +163,8 @@ impl Project<'_> {
         };
         self.folders = folders(trees);
         for (path, place) in trees.iter_mut() {
-            let (Place::Folder(source), found) = (&*place, self.client_path(path)) else { continue };
+            let Place::Folder(source) = &*place else { continue };
+            let found = self.client_path(path);
             let is_gone = self.recorded_nodes(source, None) == [*node].into() && !survey.paths.contains_key(source);
             if is_gone && found.kind != PathKind::Missing && *source != found.absolute {
                 self.result.notes.push(format!("{path} is {} from now on, because {source} is gone", found.absolute));
@@ -219,7 +221,8 @@ impl Project<'_> {
 
     fn note_unsent(&mut self, uses: &BTreeMap<String, Use>, trees: &Trees) {
         for path in uses.keys() {
-            let (Some((root, Place::Folder(source))), found) = (find(trees, path), self.client_path(path)) else {
+            let found = self.client_path(path);
+            let Some((root, Place::Folder(source))) = find(trees, path) else {
                 continue;
             };
             let source = format!("{source}{}", below(root, path).unwrap_or_default());
@@ -267,7 +270,8 @@ impl Project<'_> {
     }
 
     fn rewrite(&mut self, position: usize, trees: &Trees) {
-        let (stack, member) = (self.stack, &mut self.members[position]);
+        let stack = self.stack;
+        let member = &mut self.members[position];
         let mut mounts = std::mem::take(member.mounts_mut());
         let targets: BTreeSet<String> = mounts.iter().map(|mount| mount.target.trim_end_matches('/').into()).collect();
         let mut further = Vec::new();
@@ -332,18 +336,23 @@ fn place(mount: &mut Mount, path: &str, trees: &Trees, stack: &str) -> RelativeM
         Some((rest, Place::Folder(folder))) => {
             let source = format!("{folder}{rest}");
             if mount.host_path() != Some(&source) {
-                (mount.kind, mount.source, mount.volume) = (MountKind::Bind, source, None);
+                mount.kind = MountKind::Bind;
+                mount.source = source;
+                mount.volume = None;
             }
             return record;
         }
         Some((rest, Place::Volume { name, import })) => {
             record.import.clone_from(import);
-            let (subpath, labels) = (format!("{CONTENT}{rest}"), [(STACK_LABEL.to_owned(), stack.to_owned())].into());
+            let subpath = format!("{CONTENT}{rest}");
+            let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
             (name.clone(), VolumeOptions { subpath, labels, ..VolumeOptions::default() })
         }
         None => (String::new(), VolumeOptions::default()),
     };
-    (mount.kind, mount.source, mount.bind) = (MountKind::Volume, source, None);
+    mount.kind = MountKind::Volume;
+    mount.source = source;
+    mount.bind = None;
     // A bind mount hides the image's files at its target, so the volume that replaces it must not copy them.
     mount.volume = Some(VolumeOptions { no_copy: true, ..options });
     record

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::apply::Beside;
 use skep_proto::labels::PER_NODE_LABEL;
 use skep_proto::model::container::{Driver, Mount, MountKind};
 use skep_proto::model::service_storage::is_spread;
@@ -11,6 +10,7 @@ use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use super::{Project, Shared, Tie, constraints};
+use crate::apply::Beside;
 
 /// The mounts of one volume.
 struct Use {
@@ -81,13 +81,14 @@ impl Project<'_> {
     /// Reports a loss if new constraints take a service off the nodes that have its per-node volume, which may not move
     /// with it.
     fn check_reach(&mut self, name: &str, user: usize) {
-        let (member, alone) = (&self.members[user], [user].into());
+        let member = &self.members[user];
+        let alone = [user].into();
         let is_moved = member.present.as_ref().is_some_and(|present| {
             constraints(&present.spec) != constraints(&member.spec)
                 && present.spec.mounts().any(|mount| mount.source == name)
         });
         let had = member.present.iter().flat_map(|present| self.nodes_of(present));
-        let had = Vec::from_iter(had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))));
+        let had: Vec<_> = had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))).collect();
         if is_moved && !had.is_empty() && !had.iter().any(|node| self.suits(&alone, *node)) {
             let beside = Beside::OutOfReach { node: self.node_names(&had), services: self.service_names(&alone) };
             self.starts_empty(user, name.strip_prefix(&format!("{}_", self.stack)).unwrap_or(name), beside);

@@ -2,22 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use skep_cluster::state::ClusterState;
 use skep_proto::model::Dialect;
 use skep_proto::model::node::Allowance;
-use skep_proto::model::stack::plan::{Plan, Refusal, Step};
+use skep_proto::model::stack::plan::{Plan, PlanStep, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
 
+use crate::view::View;
+
+/// A service, and the allowances that its node lacks for it.
+struct Lacking<'a> {
+    name: &'a String,
+    node: String,
+    missing: Vec<Allowance>,
+}
+
 /// `after` is the state with the whole release applied. Returns warnings.
-pub fn add_to(
-    plan: &mut Plan,
-    wanted: &Wanted,
-    (before, after): (&dyn ClusterState, &dyn ClusterState),
-) -> Vec<String> {
-    let (mut warnings, mut lacking) = (Vec::new(), Vec::new());
+pub fn add_to(plan: &mut Plan, wanted: &Wanted, before: &View, after: &View) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut lacking = Vec::new();
     for step in &plan.steps {
-        let (Step::MakeService { name, .. } | Step::ChangeService { name, .. } | Step::RemoveService { name, .. }) =
-            step
+        let (PlanStep::MakeService { name, .. }
+        | PlanStep::ChangeService { name, .. }
+        | PlanStep::RemoveService { name, .. }) = step
         else {
             continue;
         };
@@ -33,11 +39,11 @@ pub fn add_to(
         }
         // Under Swarm and Kubernetes, tasks wait for such a node.
         if wanted.dialect_of(name) == Dialect::Compose && !wanted.is_rollback {
-            lacking.extend(review.lacking.map(|(node, missing)| (name, node, missing)));
+            lacking.extend(review.lacking.map(|(node, missing)| Lacking { name, node, missing }));
         }
     }
-    for (name, node, missing) in &lacking {
-        let all = words(lacking.iter().filter(|other| other.1 == *node).flat_map(|other| &other.2));
+    for Lacking { name, node, missing } in &lacking {
+        let all = words(lacking.iter().filter(|other| other.node == *node).flat_map(|other| &other.missing));
         let message = format!(
             "the service {name} needs a node that allows {}, which can give it control of that node: to allow that, \
              run `skep node policy {node} --allow {all}`",
@@ -55,5 +61,5 @@ pub fn add_to(
 }
 
 fn words<'a>(all: impl Iterator<Item = &'a Allowance>) -> String {
-    Vec::from_iter(BTreeSet::from_iter(all).into_iter().map(|what| what.as_str())).join(",")
+    all.into_iter().collect::<BTreeSet<_>>().into_iter().map(|what| what.as_str()).collect::<Vec<_>>().join(",")
 }

@@ -9,7 +9,7 @@ use skep_proto::model::kube::order::{Order, Pace};
 use super::is_available;
 use super::progress::{self, Stage};
 use crate::orchestrator::irreplaceable::Holds;
-use crate::orchestrator::replicated::{Tended, start_or_hold};
+use crate::orchestrator::replicated::{JudgedSlot, Tended, start_or_hold};
 use crate::orchestrator::slot::Slot;
 use crate::orchestrator::{Creation, Input, Start, update};
 use crate::placement::budget::Kept;
@@ -33,8 +33,8 @@ pub fn plan<'a>(
 ) {
     // Changes to the number of slots come first.
     let (Some(pace), true) = (Pace::of(input.service), plan.groups.is_empty()) else { return };
-    let slots = Vec::from_iter(slots);
-    let pods = Vec::from_iter(slots.iter().flat_map(|slot| pods_of(input, slot)));
+    let slots: Vec<_> = slots.into_iter().collect();
+    let pods: Vec<_> = slots.iter().flat_map(|slot| pods_of(input, slot)).collect();
     let may_step = progress::record(input, pace, Stage::Replacing, slots.len(), env.now, plan);
     if may_step && Order::of(&input.service.spec).partition.is_none() {
         plan.groups = step(input, pace, &pods, slots.len(), env);
@@ -46,9 +46,9 @@ pub fn plan<'a>(
     for Pod { slot, version, tasks, .. } in pods {
         // A standby for this pod keeps the pod's spec too.
         let input = &Input { stalled_at: Some(version), ..*input };
-        let hold = start_or_hold(input, &mut Holds::new(input, kept), (slot, &tasks), env, plan);
+        let hold = start_or_hold(input, &mut Holds::new(input, kept), slot, &tasks, env, plan);
         let verdict = tasks.judge_keeping(input.state, env.now, kept);
-        tended.add(input, (slot, tasks), (verdict, hold), false, env, plan);
+        tended.add(input, JudgedSlot { number: slot, slot: tasks, verdict, hold, waits: false }, env, plan);
     }
     update::stop_older(input, &tended.occupied, plan);
 }
@@ -67,7 +67,7 @@ fn pods_of<'a>(input: &Input<'_>, slot: &Slot<'a>) -> Vec<Pod<'a>> {
 /// Adds new pods up to the surge, or else removes the old ones that can be spared.
 fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &mut Env<'_>) -> Vec<Group> {
     let (new, mut old): (Vec<_>, Vec<_>) = pods.iter().partition(|pod| pod.version == input.service.spec_version);
-    let mut moved = BTreeSet::from_iter(new.iter().map(|pod| pod.slot));
+    let mut moved: BTreeSet<_> = new.iter().map(|pod| pod.slot).collect();
     old.sort_by_key(|pod| (pod.is_available, pod.version, !moved.contains(&pod.slot)));
     let mut create = |pod: &Pod<'_>| input.create(Creation::in_slot(pod.slot, Start::Now, Vec::new()), env);
     let room = replicas.saturating_add(pace.surge.rounded_up(replicas as u64) as usize).saturating_sub(pods.len());
@@ -80,10 +80,11 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
     // If `maxUnavailable` is zero only through rounding, one pod may make room for a successor that needs its node.
     let may_yield = !matches!(pace.unavailable, Amount::Pods(0) | Amount::Percent(0));
     if spare == 0 && may_yield && pods.iter().filter(|pod| pod.is_available).count() >= replicas {
-        let successors = BTreeMap::from_iter(new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))));
+        let successors: BTreeMap<_, _> =
+            new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))).collect();
         old.retain(|pod| {
             let pair = successors.get(&pod.slot).zip(pod.tasks.newest_live());
-            pair.is_some_and(|(next, present)| needs_room_of(input.state, next, present, false))
+            pair.is_some_and(|(next, (handle, present))| needs_room_of(input.state, next, handle, present, false))
         });
         spare = 1;
     }
@@ -91,7 +92,7 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
     pods.iter().for_each(|pod| *left.entry(pod.slot).or_default() += 1);
     let remove = |pod: &Pod<'_>| {
         let is_last = *left.entry(pod.slot).and_modify(|count| *count -= 1).or_default() == 0;
-        Vec::from_iter(pod.tasks.stop().chain(is_last.then(|| create(pod)))).into()
+        pod.tasks.stop().chain(is_last.then(|| create(pod))).collect::<Vec<_>>().into()
     };
     old.into_iter().take(spare).map(remove).collect()
 }

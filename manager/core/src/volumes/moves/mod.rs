@@ -23,7 +23,7 @@ use std::time::Duration;
 use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
 use skep_proto::model::{Availability, ClusterVolume, NodeId, Timestamp};
 
-use self::attempt::{Attempt, Step};
+use self::attempt::{Attempt, MoveStep};
 use super::epochs::Epochs;
 use super::group::VolumeGroup;
 use crate::placement::eviction::is_stopping;
@@ -63,7 +63,7 @@ impl Planner for Moves {
     fn touched(&self, touched: &Touched, state: &State) -> Vec<()> {
         let is_due = touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Service | Kind::ClusterVolume))
             || self.watches_tasks;
-        Vec::from_iter((is_due && state.volumes().handles() > 0).then_some(()))
+        (is_due && state.volumes().handles() > 0).then_some(()).into_iter().collect()
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
@@ -90,7 +90,8 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     }
     // Plan each group only once. Each of its records would give a different reason for the failure, and overwrite the
     // reason of the record before it.
-    let (mut seen, mut followed) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut followed = BTreeSet::new();
     for record in state.volumes().values() {
         if let Some(tidied) = tidy(state, record, now, &mut round.plan) {
             round.plan.groups.push(Group::of(Change::update(&tidied)));
@@ -103,7 +104,9 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
             round.follow(&group, &attempts);
             followed.extend(group.records.iter().map(|record| record.id));
             // Another copy with one of these names waits for the next round, which sees the target of this move.
-            seen.extend(group.records.iter().map(|record| record.name()).filter(|_| round.plan.groups.len() > before));
+            if round.plan.groups.len() > before {
+                seen.extend(group.records.iter().map(|record| record.name()));
+            }
         }
     }
     round.plan
@@ -136,9 +139,10 @@ impl<'a> Round<'a> {
     fn advance(&mut self, attempt: &Attempt<'_>) {
         let step = match attempt.judge(self.now) {
             Ok(step) => step,
-            Err(deadline) => return deadline.into_iter().for_each(|at| self.plan.recheck(at)),
+            Err(Some(deadline)) => return self.plan.recheck(deadline),
+            Err(None) => return,
         };
-        if step == Step::Copy {
+        if step == MoveStep::Copy {
             if attempt.nodes().iter().any(|node| self.busy.get(node).is_some_and(|moves| *moves >= PARALLEL)) {
                 return;
             }
@@ -149,7 +153,8 @@ impl<'a> Round<'a> {
 
     /// Begins the move of volumes that have to leave, or records why that is not possible.
     fn follow(&mut self, group: &VolumeGroup<'a>, attempts: &[Attempt<'a>]) {
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         let failure = group.records.iter().find_map(|record| record.failure.as_ref());
         if let Some(MoveFailure { attempts: failed @ 1.., at, .. }) = failure {
             if *failed >= ATTEMPTS {

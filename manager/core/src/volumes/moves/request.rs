@@ -7,7 +7,7 @@ use skep_proto::model::transfer::MoveRoute;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
 
-use super::attempt::{Attempt, Step};
+use super::attempt::{Attempt, MoveStep};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
 use crate::store::{Group, State};
@@ -109,7 +109,7 @@ pub fn cancel(state: &State, name: &str, from: Option<&Node>) -> Result<Accepted
         return Err(MoveError::Follows { volume: name.to_owned(), node: record.owner_name.clone() });
     }
     let to = state.nodes().get(attempt.moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default();
-    let changes = attempt.take(&Step::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
+    let changes = attempt.take(&MoveStep::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
     Ok(Accepted { route: MoveRoute { from: record.owner_name.clone(), to }, changes: Some(changes) })
 }
 
@@ -131,7 +131,10 @@ pub fn find(state: &State, name: &str, on: Option<&Node>, rng: &mut dyn Rng) -> 
 fn with_all_users(state: &State, record: &ClusterVolume) -> ClusterVolume {
     let mut record = record.clone();
     for (_, row) in state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node)) {
-        let Some(spec) = state.spec_of(row).filter(|_| row.slot > 0) else { continue };
+        if row.slot == 0 {
+            continue;
+        }
+        let Some(spec) = state.spec_of(row) else { continue };
         let user = VolumeUser { service: spec.service.spec.annotations.name.clone(), slot: row.slot };
         let has_copy = |other: &ClusterVolume| other.users.contains(&user);
         let is_new = !has_copy(&record) && !state.volumes_named(record.name()).iter().any(|other| has_copy(other));

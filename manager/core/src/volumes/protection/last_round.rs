@@ -11,7 +11,7 @@ use skep_proto::model::volume::STAY;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
 use skep_proto::text::clip;
 
-use super::recovery::{self, Step};
+use super::recovery::{self, RecoveryStep};
 use super::{Round, failover, standbys, working_owner};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
@@ -56,7 +56,8 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
         return None;
     }
     let group = VolumeGroup { state, records: standbys::members(state, record) };
-    let (tasks, first) = (group.dependent_tasks(), group.records[0].name());
+    let tasks = group.dependent_tasks();
+    let first = group.records[0].name();
     let stays = owner.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL)
         || group.services().any(|service| mounts::policy(service) == STAY);
     let recent_failure = record.recovery_failure.as_ref().filter(|failure| now.since(failure.at) < AFTER_FAILURE);
@@ -74,7 +75,7 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
         node.and_then(|node| node.description.transfer(first, standby.epoch))
             .is_some_and(|report| report.stage == TransferStage::CaughtUp && report.damage().is_none())
     };
-    let nodes = Vec::from_iter(record.standbys.iter().filter(is_current).map(|standby| standby.node));
+    let nodes: Vec<_> = record.standbys.iter().filter(is_current).map(|standby| standby.node).collect();
     Targets::new(state, now).best(&nodes, &tasks).ok()
 }
 
@@ -85,36 +86,39 @@ pub(super) fn judge(
     recovery: &Recovery,
     to: NodeId,
     phase: LastRound,
-) -> Option<Step> {
-    let (state, first) = (round.state, records[0]);
+) -> Option<RecoveryStep> {
+    let state = round.state;
+    let first = records[0];
     let cause = match state.nodes().get(first.owner) {
         Some(owner) if owner.is_full() && !owner.is_shutting_down() => "from a full disk",
         Some(_) | None => "before a shutdown",
     };
-    let fail = |why: &str| Some(Step::Fail(format!("the last round {cause} was not sent: {why}")));
+    let fail = |why: &str| Some(RecoveryStep::Fail(format!("the last round {cause} was not sent: {why}")));
     let Some(standby) = state.nodes().get(to).filter(|node| !is_lost(node) && !node.is_shutting_down()) else {
         return fail("the standby is down");
     };
     if standby.description.transfer(first.name(), first.epoch).is_some_and(|report| report.stage == TransferStage::Done)
     {
-        return Some(Step::Enter(LastRound::Sent));
+        return Some(RecoveryStep::Enter(LastRound::Sent));
     }
     let Some(owner) = state.nodes().get(first.owner).filter(|node| !is_lost(node)) else {
         return fail("the node stopped first");
     };
     // The node has rebooted or has free space again, or it has lost the data and a failover must follow.
     if !must_leave(first, owner) || owner.description.lacks_volume(first.name()) {
-        return Some(Step::Withdraw);
+        return Some(RecoveryStep::Withdraw);
     }
-    let seals =
-        Vec::from_iter(records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)));
+    let seals: Vec<_> =
+        records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)).collect();
     let rounds = first.standbys.iter().filter_map(|one| standby.description.transfer(first.name(), one.epoch));
     if let Some(report) = seals.iter().copied().chain(rounds).find(|report| report.stage == TransferStage::Failed) {
         return fail(clip(&report.error));
     }
     let has_tasks = VolumeGroup { state, records: records.to_vec() }.live_tasks().next().is_some();
     match phase {
-        LastRound::Stopping if seals.len() == records.len() && !has_tasks => Some(Step::Enter(LastRound::Sending)),
+        LastRound::Stopping if seals.len() == records.len() && !has_tasks => {
+            Some(RecoveryStep::Enter(LastRound::Sending))
+        }
         LastRound::Stopping if round.has_reached(recovery.since.after(SEALED_WITHIN)) => fail("its tasks did not stop"),
         LastRound::Stopping | LastRound::Sending | LastRound::Sent => None,
     }

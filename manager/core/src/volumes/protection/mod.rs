@@ -15,6 +15,7 @@ pub mod recovery;
 pub mod restore;
 pub mod restored;
 pub mod retirement;
+pub mod schedule;
 mod standbys;
 pub mod targets;
 #[cfg(test)]
@@ -25,7 +26,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
-use skep_cluster::protection::LocatedVolumes;
 use skep_proto::model::recovery::LastRound;
 use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp, VolumeId};
 
@@ -36,6 +36,7 @@ use crate::placement::location;
 use crate::placement::targets::Targets;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Kind, State, Touched};
+use crate::volumes::parts::LocatedVolumes;
 
 /// The maximum number of records that one plan changes, so that the plan fits into a log entry.
 const ROUND: usize = 64;
@@ -148,7 +149,10 @@ impl Planner for Protector {
             touched.objects.iter().any(|object| object.kind == Kind::Service)
                 && state.volumes().values().any(|record| is_protected(record))
         };
-        Vec::from_iter((is_due || (self.watches_tasks && !touched.tasks.is_empty()) || may_be_due()).then_some(()))
+        (is_due || (self.watches_tasks && !touched.tasks.is_empty()) || may_be_due())
+            .then_some(())
+            .into_iter()
+            .collect()
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
@@ -158,8 +162,9 @@ impl Planner for Protector {
 }
 
 fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration, leads_since: Timestamp) -> Plan {
-    let plan = Plan { groups: Vec::from_iter(restored::end_if_real(state)), ..Plan::default() };
-    let (epochs, changed) = (Epochs::of(state), BTreeSet::new());
+    let plan = Plan { groups: restored::end_if_real(state).into_iter().collect(), ..Plan::default() };
+    let epochs = Epochs::of(state);
+    let changed = BTreeSet::new();
     let awaits_nodes = state.awaits_nodes();
     let mut round =
         Round { state, now: env.now, leads_since, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };

@@ -1,19 +1,19 @@
 //! Backs up the parts of a stack's recovery point in one run, and restores them.
 
 use rand::Rng;
-use skep_cluster::protection::{PartRestore, PointRun};
 use skep_proto::model::backup::BackupRun;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::stack::points::{Points, folder_name};
 use skep_proto::model::volume::StackPath;
 use skep_proto::model::{ClusterVolume, Node, NodeId, VolumeId};
 
-use super::recovery::{self, Step};
+use super::recovery::{self, RecoveryStep};
 use super::{ProtectionError, Round, backups, check_node, inheritance, labels, restore, restored, targets};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::VolumeGroup;
+use crate::volumes::parts::{PartRestore, PointRun};
 use crate::volumes::recorder::new_record;
 
 /// Begins the backup of all parts, and returns the sequence number of the run.
@@ -31,7 +31,8 @@ pub fn save(state: &State, point: &PointRun, rng: &mut dyn Rng) -> Result<(Group
         backups::check_member(state, record)?;
         able_node(state, record.owner, record.name())?;
     }
-    let (group, sequence) = (VolumeGroup { state, records: records.iter().collect() }, Epochs::of(state).next());
+    let group = VolumeGroup { state, records: records.iter().collect() };
+    let sequence = Epochs::of(state).next();
     let run = BackupRun {
         sequence,
         target: targets::find(state, &point.target)?.name.clone(),
@@ -84,22 +85,25 @@ pub fn replace(state: &State, names: &[String]) -> Result<Option<Group>, Protect
     if let Some(name) = names.iter().find(|name| records.iter().all(|record| record.name() != *name)) {
         return Err(ProtectionError::NoRecoveryToCancel(name.clone()));
     }
-    Ok(Some(
-        VolumeGroup { state, records }
-            .change(|record| record.recovery.iter_mut().for_each(|recovery| recovery.is_last = true)),
-    ))
+    let mark_as_last = |record: &mut ClusterVolume| {
+        if let Some(recovery) = &mut record.recovery {
+            recovery.is_last = true;
+        }
+    };
+    Ok(Some(VolumeGroup { state, records }.change(mark_as_last)))
 }
 
 pub fn cancel(state: &State, stack: &str) -> Option<Group> {
     let all = state.volumes().values().map(|record| &**record);
-    let saving = Vec::from_iter(
-        all.filter(|record| record.backup_run.as_ref().is_some_and(|run| run.stack.as_deref() == Some(stack))),
-    );
+    let saving: Vec<_> = all
+        .filter(|record| record.backup_run.as_ref().is_some_and(|run| run.stack.as_deref() == Some(stack)))
+        .collect();
     if !saving.is_empty() {
         return Some(VolumeGroup { state, records: saving }.change(|record| record.backup_run = None));
     }
-    let (records, epoch) = (held(state, |_, own| own == stack), Epochs::of(state).next());
-    let step = Step::Fail("the restore of its stack has ended".into());
+    let records = held(state, |_, own| own == stack);
+    let epoch = Epochs::of(state).next();
+    let step = RecoveryStep::Fail("the restore of its stack has ended".into());
     (!records.is_empty()).then(|| {
         VolumeGroup { state, records }.change(|record| recovery::take(state, record, &step, epoch, state.now()))
     })

@@ -7,7 +7,7 @@ use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, Timestamp, VolumeId};
 
-use super::recovery::Step;
+use super::recovery::RecoveryStep;
 use super::{ProtectionError, Round, check_node, failover, labels, recovery, targets, working_owner};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
@@ -84,7 +84,7 @@ pub(super) fn begin(
     let epoch = Epochs::of(state).next();
     let records = waiting.map_or_else(|| vec![record], |waiting| recovery::members(state, waiting));
     Ok(VolumeGroup { state, records }.change(|member| {
-        recovery::take(state, member, &Step::Fail("a restore has taken its place".into()), epoch, now);
+        recovery::take(state, member, &RecoveryStep::Fail("a restore has taken its place".into()), epoch, now);
         if member.id == record.id {
             recovery::begin(member, &recovery, epoch);
         }
@@ -98,7 +98,8 @@ fn destination(
     request: &RecoveryRequest,
     asked: Option<&Node>,
 ) -> Result<NodeId, ProtectionError> {
-    let (volume, node) = (record.name().to_owned(), record.owner_name.clone());
+    let volume = record.name().to_owned();
+    let node = record.owner_name.clone();
     let group = VolumeGroup::of(state, record);
     let may_run = failover::may_run(state, record);
     if may_run && !request.node_is_off {
@@ -112,7 +113,8 @@ fn destination(
         });
         home_of(state, others.map(|other| other.name).filter(|other| *other != volume))
     };
-    let to = match asked.or_else(|| state.nodes().get(record.owner).filter(|_| !may_run).map(|owner| &**owner)) {
+    let owner = if may_run { None } else { state.nodes().get(record.owner).map(|owner| &**owner) };
+    let to = match asked.or(owner) {
         Some(to) => to,
         None => {
             with_others().map_or_else(|| any_node(state, &mut Targets::new(state, state.now()), &group.tasks()), Ok)?
@@ -186,8 +188,8 @@ fn first_missing(
     let node = home_of(state, volumes.iter().map(|volume| volume.name.clone()));
     let node = node.or_else(|| any_node(state, round.targets(), &[reference]).ok())?;
     let failed = state.volumes_named(name).first().map(|record| ClusterVolume::clone(record));
-    let (exists, mut record) =
-        (failed.is_some(), failed.unwrap_or_else(|| new_record(VolumeId::random(rng), name, node)));
+    let exists = failed.is_some();
+    let mut record = failed.unwrap_or_else(|| new_record(VolumeId::random(rng), name, node));
     let origin = Some(Origin { volume, target, name: String::new() });
     // It is marked as requested, so that a failure is cleared after a while, and the restore is tried again.
     let recovery =

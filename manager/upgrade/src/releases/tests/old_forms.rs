@@ -6,9 +6,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 use serde_json::json;
-use skep_backend::Documents;
-use skep_backend::release::{Field, PART_BYTES, StoredRelease, as_configs};
-use skep_backend::stacks::Step;
+use skep_control::Documents;
+use skep_core::release::{Field, PART_BYTES, StoredRelease, as_configs};
+use skep_core::stacks::Step;
 use skep_proto::labels::{FAILED_LABEL, REVISION_LABEL};
 use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
 use skep_proto::model::document::{Kind, Stored};
@@ -143,7 +143,7 @@ pub fn configs(label: &str, bytes: &[u8]) -> Vec<ConfigSpec> {
     let total = bytes.len().div_ceil(PART_BYTES);
     let mut all = Vec::new();
     for (data, position) in bytes.chunks(PART_BYTES).zip(1..) {
-        let mut annotations = as_configs::annotations(STACK, 0, (position, total));
+        let mut annotations = as_configs::annotations(STACK, 0, position, total);
         annotations.name = format!("{STACK}.revision.{label}.{position}");
         annotations.labels.insert(REVISION_LABEL.into(), label.into());
         all.push(ConfigSpec { annotations, data: data.to_vec().into(), templating: None });
@@ -217,7 +217,7 @@ impl Writer<'_> {
             parts.extend(Field::Replaced.pack(STACK, number, &bytes).1);
         }
         for part in parts {
-            self.cluster.execute(part.step(&*self.cluster.state()).unwrap().unwrap());
+            self.cluster.execute(part.step(&self.cluster.state()).unwrap().unwrap());
         }
         self.put(&release);
         // A client of 0.2.0 has taken the same number.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use futures_util::StreamExt;
-use skep_backend::{Documents, Engine};
+use skep_backend::Engine;
+use skep_control::Documents;
 use skep_manager::Manager;
 use skep_manager::store::{Group, Proposals, Propose};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, TaskOwner};
@@ -32,7 +33,8 @@ pub async fn run(manager: Weak<Manager>, proposer: Proposals, engines: BTreeMap<
 
 /// `None` if the task is as desired.
 async fn step(task: &Task, node: NodeId, engine: &FakeEngine) -> Option<TaskStatus> {
-    let (state, status) = (task.status.state, |state| TaskStatus::new(state, now()));
+    let state = task.status.state;
+    let status = |state| TaskStatus::new(state, now());
     match task.desired {
         _ if state < TaskState::Assigned || state.is_terminal() => None,
         TaskState::Ready if state < TaskState::Ready => Some(status(TaskState::Ready)),

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use skep_backend::remote::EngineStreams;
-use skep_backend::{ControlPlane, Documents};
+use skep_control::remote::EngineStreams;
+use skep_control::{ControlPlane, Documents};
 use skep_core::allocator::Allocator;
 use skep_core::reconcile::{Env, Planner};
 use skep_docker as docker;
@@ -137,7 +137,8 @@ impl World {
 
     async fn create_cluster(&self, spec: ClusterSpec) {
         let own = self.hosts[0].0.clone();
-        let (node, advertise) = (own.id, own.manager.unwrap().address);
+        let node = own.id;
+        let advertise = own.manager.unwrap().address;
         let dir = self.folder.path().to_owned();
         let config = Config { node, cluster: CLUSTER, raft_id: 1, dir, advertise, unlock: None };
         let new = NewCluster { cluster: self.cluster(spec), node: own };
@@ -148,7 +149,7 @@ impl World {
             let outcome = proposer.propose(Group::of(Change::create(worker))).await.unwrap();
             assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
         }
-        let engines = BTreeMap::from_iter(self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())));
+        let engines: BTreeMap<_, _> = self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())).collect();
         tokio::spawn(agents::run(Arc::downgrade(&manager), proposer, engines));
         *self.manager.lock() = Some(manager);
     }
@@ -161,7 +162,12 @@ impl World {
             connector,
             clock: Arc::new(now),
             remote: |streams| Arc::new(docker::HttpEngines::new(streams)),
-            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent), migration: |_, _| Vec::new() },
+            stacks: StackParts {
+                planners: Vec::new(),
+                images: Arc::new(Absent),
+                duties: None,
+                migration: |_, _| Vec::new(),
+            },
             repositories: Arc::new(Absent),
             acme: Arc::new(Absent),
             way_in: Arc::new(Absent),
@@ -204,7 +210,8 @@ fn is_settled(state: &State) -> bool {
 
 /// A node like those of the recorded exchanges.
 fn node(id: NodeId, name: &str, index: u8) -> Node {
-    let (address, is_manager) = (Ipv4Addr::new(10, 99, 0, index + 1).into(), index == 0);
+    let address = Ipv4Addr::new(10, 99, 0, index + 1).into();
+    let is_manager = index == 0;
     Node {
         id,
         meta: Meta::default(),

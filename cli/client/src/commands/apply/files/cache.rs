@@ -25,7 +25,8 @@ pub struct Stamp {
 
 impl Stamp {
     pub fn of(file: &Metadata) -> Self {
-        let (inode, size) = (file.ino().cast_signed(), file.size().cast_signed());
+        let inode = file.ino().cast_signed();
+        let size = file.size().cast_signed();
         let numbers = [file.ctime(), file.ctime_nsec(), file.mtime(), file.mtime_nsec(), inode, size];
         let mut bytes = [0; STAMP];
         bytes.copy_from_slice(numbers.map(i64::to_be_bytes).as_flattened());
@@ -77,7 +78,10 @@ impl Cache {
     }
 
     pub fn save(self) {
-        let Some(file) = self.file.filter(|_| self.has_news) else { return };
+        if !self.has_news {
+            return;
+        }
+        let Some(file) = self.file else { return };
         let made = file.parent().map_or(Ok(()), |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder));
         // A home that cannot be written is no reason to fail.
         let _ = made.and_then(|()| replace(&file, &self.used, Kind::SharedSecret));

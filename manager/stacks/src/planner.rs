@@ -1,0 +1,57 @@
+//! What the leader runs for applied stacks: the core's planner of releases, behind the readers of stored formats.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_core::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
+use skep_core::view::View;
+use skep_proto::model::Timestamp;
+use skep_proto::model::document::Kind;
+
+use crate::kept_images;
+use crate::release::{StoredRelease, replaced, upkeep};
+
+/// Plans the stacks that have releases.
+pub struct Releases;
+
+impl StackPlanner for Releases {
+    fn fingerprints(&self, state: &Arc<View>) -> BTreeMap<String, u64> {
+        let kinds = [Kind::Release, Kind::ReleasePart];
+        let mut sums = BTreeMap::<String, u64>::new();
+        for document in kinds.iter().flat_map(|kind| state.documents(&kind.prefix())) {
+            // With the id, since a sum of versions alone can repeat.
+            let sum = sums.entry(document.namespace().to_owned()).or_default();
+            *sum = sum.wrapping_add(document.meta.version.0).wrapping_add(document.id.0 as u64);
+        }
+        sums
+    }
+
+    /// A task that has crashed during the election would count as stable.
+    fn warm_up(&self) -> Duration {
+        Duration::from_secs(3)
+    }
+
+    fn plan(&self, state: &Arc<View>, stack: &str, now: Timestamp) -> StackPlan {
+        let (actions, recheck_at) = match skep_core::release::plan(state, stack, replaced::read, now) {
+            (_, None) => {
+                let (steps, next) = upkeep::plan(state, stack, now);
+                (steps.into_iter().map(Action::from).collect(), next)
+            }
+            of_open_releases => of_open_releases,
+        };
+        // An apply has pinned its images.
+        StackPlan { actions, recheck_at, resolve: Resolve::Never }
+    }
+
+    fn kept_images(&self, state: &View) -> BTreeSet<String> {
+        kept_images::of_revisions(state)
+    }
+
+    fn report(&self, state: &Arc<View>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action> {
+        let Some(failure) = failures.first() else { return Vec::new() };
+        let why = failure.error.to_string();
+        let changing = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing);
+        changing.and_then(|one| one.give_up(state, &why, now)).into_iter().map(Action::from).collect()
+    }
+}
