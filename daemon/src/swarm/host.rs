@@ -18,13 +18,13 @@ use skep_backend::repositories::Repositories;
 use skep_control::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
 use skep_io::thread::Workers;
-use skep_manager::Duties;
 use skep_manager::dispatcher::Timing;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::inlet::Inlet;
 use skep_manager::rpc::tunnel::Tunnel;
+use skep_manager::{Duties, Manager};
 use skep_proto::model::{Clock, NodeDescription, NodeId};
 use skep_volumes::moves::store::VolumeStore;
 use skep_volumes::protection::store::CopyStore;
@@ -54,6 +54,9 @@ pub trait Host: Send + Sync + 'static {
     fn dispatcher_timing(&self) -> Timing {
         Timing::default()
     }
+
+    /// Is called when a manager has started. It may lead before the node serves any client.
+    fn manager_started(&self, _: &Arc<Manager>) {}
 
     fn image_pins(&self) -> Arc<dyn PinImages>;
 

@@ -211,8 +211,9 @@ impl ManagerRole {
             acme: self.host.acme(),
             way_in: Arc::new(skep_gateway::way_in::Client::default()),
         };
-        let manager = Manager::start(settings, deps, new_cluster).await?;
-        self.manager.store(Some(Arc::new(manager)));
+        let manager = Arc::new(Manager::start(settings, deps, new_cluster).await?);
+        self.host.manager_started(&manager);
+        self.manager.store(Some(manager));
         self.failure.store(None);
         Ok(())
     }

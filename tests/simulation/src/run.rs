@@ -286,7 +286,8 @@ impl Run<'_> {
 
     fn observe(&mut self) -> Result<(), Failed> {
         let Self { world, invariants, .. } = self;
-        let latest = world.managers().map(|(_, manager)| manager.state()).max_by_key(|state| state.index());
+        let managers = world.machines.iter().filter_map(|machine| machine.acting_manager());
+        let latest = managers.map(|manager| manager.state()).max_by_key(|state| state.index());
         let known = world.state.as_ref().map_or(world.forgotten, |state| state.index());
         if let Some(after) = latest.filter(|new| known < new.index()).map(|new| Arc::new(Observed::new(new))) {
             trace::detail(format_args!("  index {} digest {:016x}", after.index(), after.digest()));

@@ -24,7 +24,7 @@ use skep_manager::raft::disk::Disk;
 use skep_manager::raft::log::SegmentSizes;
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::tunnel::Tunnel;
-use skep_manager::{Duties, DutyDriver};
+use skep_manager::{Duties, DutyDriver, Manager};
 use skep_proto::model::node::NodeHealth;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
@@ -91,6 +91,10 @@ impl Host for Boot {
     fn dispatcher_timing(&self) -> Timing {
         // A short memory of lost sessions, so that a cluster converges soon after its faults.
         Timing { unshared_nodes: self.machine.unshared_nodes, flapping: Duration::from_secs(20), ..Timing::default() }
+    }
+
+    fn manager_started(&self, manager: &Arc<Manager>) {
+        *self.machine.started_manager.lock() = Arc::downgrade(manager);
     }
 
     fn image_pins(&self) -> Arc<dyn PinImages> {

@@ -16,8 +16,8 @@ pub mod volumes;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::WallClock;
@@ -60,6 +60,8 @@ pub struct Machine {
     tcp: Mutex<Tcp>,
     process: Mutex<Option<Process>>,
     daemon: Mutex<Option<Daemon>>,
+    /// The manager that its process has started last.
+    started_manager: Mutex<Weak<Manager>>,
     /// Its daemon has stopped by itself, and is to be started again.
     has_stopped: AtomicBool,
     /// It loses power when its daemon has stopped.
@@ -95,6 +97,7 @@ impl Machine {
             tcp: Mutex::new(Tcp::new().0),
             process: Mutex::default(),
             daemon: Mutex::default(),
+            started_manager: Mutex::default(),
             has_stopped: AtomicBool::default(),
             shuts_down: AtomicBool::default(),
             name,
@@ -209,6 +212,7 @@ impl Machine {
         self.shuts_down.store(false, Ordering::Relaxed);
         let daemon = self.daemon.lock().take();
         let process = self.process.lock().take();
+        *self.started_manager.lock() = Weak::new();
         trace::set_host(&self.name);
         // Values are dropped here, but a killed process closes no database.
         disk::without_writes(|| drop((daemon, process)));
@@ -239,6 +243,13 @@ impl Machine {
 
     pub fn manager(&self) -> Option<Arc<Manager>> {
         self.daemon.lock().as_ref()?.swarm.manager()
+    }
+
+    /// As [`Self::manager`], but also one that leads while its daemon is still starting. Nodes already follow its orders.
+    pub fn acting_manager(&self) -> Option<Arc<Manager>> {
+        let started = self.started_manager.lock().upgrade();
+        let leading = started.filter(|manager| manager.raft().term_led().is_some());
+        self.manager().or(leading)
     }
 
     /// `None` without a daemon or a cluster.
