@@ -153,6 +153,33 @@ mod tests {
     }
 
     #[test]
+    fn a_container_gets_only_the_credentials_for_its_own_registry() {
+        let manifests = r#"
+apiVersion: v1
+kind: Secret
+metadata: {name: pull}
+type: kubernetes.io/dockerconfigjson
+stringData: {.dockerconfigjson: '{"auths": {"own.example.org": {"username": "u", "password": "p"}}}'}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      imagePullSecrets: [{name: pull}]
+      containers: [{name: web, image: own.example.org/web}, {name: proxy, image: other.example.org/proxy}]
+"#;
+        let request = Cluster::new().request_of("web.yml", manifests);
+        let stored = service(&request.wanted.services["demo_web"], &request).unwrap();
+        let with_credentials = stored.task.containers.iter().filter(|container| container.registry_auth.is_some());
+        let names: Vec<_> = with_credentials.map(|container| container.name.as_str()).collect();
+        assert_eq!(names, ["web"]);
+    }
+
+    #[test]
     fn swap_without_a_memory_limit_is_refused_as_by_the_docker_api() {
         let request = Cluster::new().request("services: {web: {image: x}}");
         let mut spec = request.wanted.services["demo_web"].clone();
