@@ -4,6 +4,8 @@
 //! so nothing is lost silently. The content of secrets cannot be read, so secrets and configs are written as external.
 
 mod container_keys;
+mod deploy;
+mod mounts;
 
 use std::collections::BTreeMap;
 
@@ -11,7 +13,6 @@ use serde_json::{Map, Value, json};
 use skep_docker_json::fields::canonical;
 use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::dependency::{self, Condition};
-use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::task_network::SHARED_NETWORK;
 use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
@@ -20,7 +21,6 @@ use crate::export::{Export, ExportError, Obstacle, VNI_OPTION};
 use crate::stack::{IMAGE_LABEL, STACK_LABEL};
 use crate::yaml_text::{self, Dollar};
 
-///
 /// # Errors
 /// One line for each field that a Compose file cannot express.
 pub fn export(from: &Export<'_>) -> Result<String, ExportError> {
@@ -138,16 +138,9 @@ fn duration(value: &Value) -> Value {
     json!(format!("{}ns", value.as_u64().unwrap_or(0)))
 }
 
-/// Converts nano-CPUs to a number of CPUs.
-fn cpus(value: &Value) -> Value {
-    let nano = value.as_u64().unwrap_or(0);
-    let text = format!("{}.{:09}", nano / 1_000_000_000, nano % 1_000_000_000);
-    json!(text.trim_end_matches('0').trim_end_matches('.'))
-}
-
 impl Writer<'_> {
     fn service(&mut self, name: &str, spec: &Value) -> Value {
-        let mut spec = canonical(&without_storage(spec));
+        let mut spec = canonical(&mounts::without_storage(spec));
         let mut out = json!({});
         drop(take(&mut spec, "Name"));
         container_keys::write_container(&mut spec, &mut out);
@@ -155,7 +148,7 @@ impl Writer<'_> {
         self.container(&mut spec, &mut out);
         self.networks(name, &mut spec, &mut out);
         container_keys::write(&mut spec, &mut out);
-        deploy(&mut spec, &mut out);
+        deploy::write(&mut spec, &mut out);
         ports(&mut spec, &mut out);
         pre_start(&mut spec, &mut out);
         if let Some(log) = take(&mut spec, "TaskTemplate.LogDriver") {
@@ -326,83 +319,6 @@ impl Writer<'_> {
         }
     }
 
-    fn mounts(&mut self, container: &mut Value, out: &mut Value) {
-        let mut mounts = Vec::new();
-        let mut in_memory = Vec::new();
-        for (target, mut mount) in take(container, "Mounts").as_ref().map(members).into_iter().flatten() {
-            drop(take(&mut mount, "Target"));
-            if let Some(options) = task_memory(&mount).or_else(|| tmpfs_options(&mount)) {
-                let flag = if mount["ReadOnly"] == true { ",ro" } else { "" };
-                in_memory.push(format!("{target}:{options}{flag}"));
-                continue;
-            }
-            let kind = take(&mut mount, "Type").and_then(|t| t.as_str().map(str::to_owned)).unwrap_or_default();
-            let mut written = json!({"type": kind, "target": target});
-            let source = take(&mut mount, "Source").and_then(|s| s.as_str().map(str::to_owned));
-            if let Some(source) = source {
-                let key = source.strip_prefix(&format!("{}_", self.from.stack)).unwrap_or(&source).to_owned();
-                written["source"] = json!(if kind == "volume" { &key } else { &source });
-                if kind == "volume" {
-                    self.volume(&key, &source, &mut mount);
-                }
-            }
-            for (member, section, word) in [
-                ("ReadOnly", "", "read_only"),
-                ("Consistency", "", "consistency"),
-                ("BindOptions.Propagation", "bind", "propagation"),
-                ("BindOptions.CreateMountpoint", "bind", "create_host_path"),
-                ("BindOptions.NonRecursive", "bind", "recursive"),
-                ("VolumeOptions.NoCopy", "volume", "nocopy"),
-                ("VolumeOptions.Subpath", "volume", "subpath"),
-                ("TmpfsOptions.SizeBytes", "tmpfs", "size"),
-                ("TmpfsOptions.Mode", "tmpfs", "mode"),
-            ] {
-                if let Some(value) = take(&mut mount, member) {
-                    let value = if word == "recursive" { json!("disabled") } else { value };
-                    if section.is_empty() { written[word] = value } else { written[section][word] = value }
-                }
-            }
-            // Compose's default is true.
-            if kind == "bind" && written["bind"]["create_host_path"].is_null() {
-                written["bind"]["create_host_path"] = json!(false);
-            }
-            let mut left = Vec::new();
-            leaves(&mount, &mut Vec::new(), &mut left);
-            self.problems
-                .extend(left.into_iter().map(|p| Obstacle::MountField { target: target.to_string(), path: p }));
-            mounts.push(written);
-        }
-        if !mounts.is_empty() {
-            out["volumes"] = Value::Array(mounts);
-        }
-        if !in_memory.is_empty() {
-            out["tmpfs"] = json!(in_memory);
-        }
-    }
-
-    fn volume(&mut self, key: &str, name: &str, mount: &mut Value) {
-        let mut labels = take(mount, "VolumeOptions.Labels").unwrap_or_else(|| json!({}));
-        let driver = take(mount, "VolumeOptions.DriverConfig");
-        let mut volume = json!({"name": name});
-        // A volume without the stack's label is external.
-        if remove(&mut labels, STACK_LABEL).is_none() {
-            volume["external"] = json!(true);
-        } else if let Some(driver) = driver {
-            volume["driver"] = driver["Name"].clone();
-            if let Some(options) = driver.get("Options") {
-                volume["driver_opts"] = options.clone();
-            }
-        }
-        if labels.as_object().is_some_and(|l| !l.is_empty()) {
-            volume["labels"] = labels;
-        }
-        if let Some(other) = self.volumes.insert(key.to_owned(), volume.clone())
-            && other != volume
-        {
-            self.problems.push(Obstacle::VolumeOptions { name: name.to_string() });
-        }
-    }
-
     fn networks(&mut self, service: &str, spec: &mut Value, out: &mut Value) {
         let own = service.strip_prefix(&format!("{}_", self.from.stack)).unwrap_or(service);
         for (name, mut attachment) in take(spec, "TaskTemplate.Networks").as_ref().map(members).into_iter().flatten() {
@@ -428,113 +344,10 @@ impl Writer<'_> {
     }
 }
 
-/// The options of a temporary volume in memory, which is written as `tmpfs`.
-fn task_memory(mount: &Value) -> Option<String> {
-    let options = &mount["VolumeOptions"];
-    let driver = &options["DriverConfig"]["Options"];
-    let is_it = options["Scratch"] == true && driver["type"] == "tmpfs";
-    if is_it { driver["o"].as_str().map(str::to_owned) } else { None }
-}
-
-/// The options of a tmpfs that the long form of a volume cannot express.
-fn tmpfs_options(mount: &Value) -> Option<String> {
-    let tmpfs = &mount["TmpfsOptions"];
-    let further = tmpfs["Options"].as_array()?.iter().map(|option| {
-        let words = option.as_array().into_iter().flatten().filter_map(Value::as_str);
-        words.collect::<Vec<_>>().join("=")
-    });
-    let size = tmpfs["SizeBytes"].as_u64().map(|size| format!("size={size}"));
-    let mode = tmpfs["Mode"].as_u64().map(|mode| format!("mode={mode:o}"));
-    Some(size.into_iter().chain(mode).chain(further).collect::<Vec<_>>().join(","))
-}
-
 /// Puts the rest of a removed object back, so that it is reported.
 fn put_back(value: &mut Value, key: &str, part: Value) {
     if part.as_object().is_some_and(|p| !p.is_empty()) {
         value[key] = part;
-    }
-}
-
-fn deploy(spec: &mut Value, out: &mut Value) {
-    let mut put = |key: &str, value: Value| out["deploy"][key] = value;
-    if let Some(count) = take(spec, "Mode.Replicated.Replicas") {
-        put("replicas", count);
-    } else if take(spec, "Mode.Global").is_some() {
-        put("mode", json!("global"));
-    } else if take(spec, "Mode.GlobalJob").is_some() {
-        put("mode", json!("global-job"));
-    } else if spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] == spec["Mode"]["ReplicatedJob"]["TotalCompletions"] {
-        drop(take(spec, "Mode.ReplicatedJob.MaxConcurrent"));
-        if let Some(count) = take(spec, "Mode.ReplicatedJob.TotalCompletions") {
-            put("mode", json!("replicated-job"));
-            put("replicas", count);
-        }
-    }
-    drop(take(spec, "Mode.ReplicatedJob"));
-    if let Some(map) = spec.as_object_mut()
-        && map.get("Mode").is_some_and(|m| m.is_null() || m.as_object().is_some_and(Map::is_empty))
-    {
-        map.remove("Mode");
-    }
-    if let Some(mode) = take(spec, "EndpointSpec.Mode") {
-        out["deploy"]["endpoint_mode"] = mode;
-    }
-    for (part, key) in [("Limits", "limits"), ("Reservations", "reservations")] {
-        if let Some(value) = take(spec, &format!("TaskTemplate.Resources.{part}.NanoCPUs")) {
-            out["deploy"]["resources"][key]["cpus"] = cpus(&value);
-        }
-        if let Some(value) = take(spec, &format!("TaskTemplate.Resources.{part}.MemoryBytes")) {
-            out["deploy"]["resources"][key]["memory"] = json!(value.to_string());
-        }
-    }
-    if let Some(pids) = take(spec, "TaskTemplate.Resources.Limits.Pids") {
-        out["deploy"]["resources"]["limits"]["pids"] = pids;
-    }
-    if let Some(Value::Array(generic)) = take(spec, "TaskTemplate.Resources.Reservations.GenericResources") {
-        let one = |g: &Value| {
-            let spec = &g["DiscreteResourceSpec"];
-            json!({"discrete_resource_spec": {"kind": spec["Kind"], "value": spec["Value"]}})
-        };
-        out["deploy"]["resources"]["reservations"]["generic_resources"] = generic.iter().map(one).collect();
-    }
-    policies(spec, out);
-}
-
-fn policies(spec: &mut Value, out: &mut Value) {
-    for (part, key) in [
-        ("TaskTemplate.RestartPolicy", "restart_policy"),
-        ("UpdateConfig", "update_config"),
-        ("RollbackConfig", "rollback_config"),
-    ] {
-        for (member, word, is_duration) in [
-            ("Condition", "condition", false),
-            ("Delay", "delay", true),
-            ("MaxAttempts", "max_attempts", false),
-            ("Window", "window", true),
-            ("Parallelism", "parallelism", false),
-            ("FailureAction", "failure_action", false),
-            ("Monitor", "monitor", true),
-            ("MaxFailureRatio", "max_failure_ratio", false),
-            ("Order", "order", false),
-        ] {
-            if let Some(value) = take(spec, &format!("{part}.{member}")) {
-                out["deploy"][key][word] = if is_duration { duration(&value) } else { value };
-            }
-        }
-    }
-    for (member, word) in [("Constraints", "constraints"), ("MaxReplicas", "max_replicas_per_node")] {
-        if let Some(value) = take(spec, &format!("TaskTemplate.Placement.{member}")) {
-            out["deploy"]["placement"][word] = value;
-        }
-    }
-    if let Some(Value::Array(list)) = take(spec, "TaskTemplate.Placement.Preferences") {
-        let one = |p: &Value| json!({"spread": p["Spread"]["SpreadDescriptor"]});
-        out["deploy"]["placement"]["preferences"] = list.iter().map(one).collect();
-    }
-    if let Some(Value::Array(list)) = take(spec, "TaskTemplate.Placement.Platforms")
-        && let [platform] = list.as_slice()
-    {
-        out["platform"] = json!(format!("linux/{}", platform["Architecture"].as_str().unwrap_or_default()));
     }
 }
 
@@ -574,28 +387,4 @@ fn leaves(value: &Value, path: &mut Vec<String>, found: &mut Vec<String>) {
         Value::Null => {}
         _ => found.push(path.join(".")),
     }
-}
-
-/// The spec as its file had it: with relative paths and anonymous volumes, and without the record.
-fn without_storage(spec: &Value) -> Value {
-    let mut spec = spec.clone();
-    let record = spec.as_object_mut().and_then(|spec| spec.remove("Storage"));
-    let storage: ServiceStorage = record.and_then(|record| serde_json::from_value(record).ok()).unwrap_or_default();
-    let mounts = spec.pointer_mut("/TaskTemplate/ContainerSpec/Mounts").and_then(Value::as_array_mut);
-    for mount in mounts.into_iter().flatten() {
-        let target = mount["Target"].as_str().unwrap_or_default().to_owned();
-        let is_read_only = mount["ReadOnly"] == true;
-        match storage.relative_at(&target) {
-            Some(relative) if mount["Type"] == "bind" => mount["Source"] = json!(relative.path),
-            Some(relative) => {
-                *mount = json!({"Type": "bind", "Source": relative.path, "Target": target, "ReadOnly": is_read_only});
-            }
-            None if storage.anonymous.contains(&target) => {
-                let no_copy = mount["VolumeOptions"]["NoCopy"] == true;
-                *mount = json!({"Type": "volume", "Target": target, "ReadOnly": is_read_only, "VolumeOptions": {"NoCopy": no_copy}});
-            }
-            None => {}
-        }
-    }
-    spec
 }
