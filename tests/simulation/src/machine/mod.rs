@@ -245,7 +245,7 @@ impl Machine {
         self.daemon.lock().as_ref()?.swarm.manager()
     }
 
-    /// As [`Self::manager`], but also one that leads while its daemon is still starting. Nodes already follow its orders.
+    /// As [`Self::manager`], but also one that leads while its daemon is still starting. Nodes already obey it.
     pub fn acting_manager(&self) -> Option<Arc<Manager>> {
         let started = self.started_manager.lock().upgrade();
         let leading = started.filter(|manager| manager.raft().term_led().is_some());
