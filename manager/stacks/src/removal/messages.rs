@@ -1,5 +1,5 @@
 //! Requests and answers of `/skep/removals/…`. Clients and daemons of neighbouring releases exchange them, so fields
-//! may only be added.
+//! may only be added. A request must leave out a new field that has its default.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,9 @@ pub struct PlannedObject {
     pub name: String,
 }
 
+/// An unknown field is refused, because its sender has asked for another removal than the one that would run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct RemovalRequest {
     /// Also delete the stack's data and its stored variables.
     pub volumes: bool,
@@ -52,5 +53,18 @@ impl RemovalRequest {
     pub fn with_data_of(plan: &RemovalPlan) -> Self {
         let keys = plan.data.iter().map(|entry| entry.key().to_owned());
         Self { volumes: true, accepted_losses: keys.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_with_an_unknown_field_is_refused() {
+        for field in ["volumse", "dry_run"] {
+            let error = serde_json::from_value::<RemovalRequest>(serde_json::json!({field: true})).unwrap_err();
+            assert!(error.to_string().contains(&format!("unknown field `{field}`")), "{error}");
+        }
     }
 }
