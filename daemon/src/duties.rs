@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_manager::{Duties, DutyDriver};
 use skep_operations::Backend;
-use skep_stack::Takeovers;
 use skep_stack::follow::{Deployer, Follower};
 use skep_stack::previews::PreviewEnds;
-use skep_stack::protection::{EmptyStarts, ImageKeeper, Keeper};
+use skep_stack::protection::{EmptyStarts, ImageKeeper, Keeper, Schedules};
+use skep_stack::{Stacks, Takeovers};
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 
@@ -35,12 +35,15 @@ impl Duties for StackDuties {
         let repositories = driver.drive(Arc::new(Follower::new(backend.clone(), Arc::clone(&parts.deployer))));
         let previews = driver.drive(Arc::new(PreviewEnds(backend.clone())));
         let objects = Arc::new(skep_kubernetes::Recovery);
-        let keeper =
-            Arc::new(Keeper::new(Arc::clone(&driver.control), backend.clone(), objects, parts.scratch.clone()));
+        let schedules = Schedules { documents: driver.control.clone(), objects: Some(objects.clone()) };
+        let schedules = driver.drive(Arc::new(schedules));
+        let stacks = Stacks::of_manager(Arc::clone(&driver.control), backend.clone());
+        let keeper = Keeper::new(Arc::clone(&driver.points), stacks);
+        let keeper = Arc::new(keeper.with_engine(backend.clone(), parts.scratch.clone()).with_objects(objects));
         let points = driver.drive(Arc::clone(&keeper));
         let images = driver.drive(Arc::new(ImageKeeper::new(backend.clone())));
         let empty_starts = driver.drive(Arc::new(EmptyStarts::new(Arc::clone(&driver.control))));
-        let all = async { tokio::join!(takeovers, repositories, previews, points, images, empty_starts) };
+        let all = async { tokio::join!(takeovers, repositories, previews, schedules, points, images, empty_starts) };
         parts.stop.run_until_cancelled(all).await;
         keeper.end_term().await;
     }

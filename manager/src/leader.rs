@@ -101,7 +101,7 @@ impl Leader {
     fn duty_driver(&self, stop: CancellationToken) -> DutyDriver {
         let store = Arc::clone(&self.store);
         let clock = Arc::clone(&self.clocks.cluster);
-        DutyDriver { store, clock, control: self.control.clone(), node: self.node, stop }
+        DutyDriver { store, clock, control: self.control.clone(), points: self.control.clone(), node: self.node, stop }
     }
 
     fn certificates(&self) -> Certificates {

@@ -1,17 +1,22 @@
 //! Backups, standbys and restores: what managers do for clients.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use skep_backend::repositories::Repositories;
-use skep_core::volumes::parts::{LocatedVolumes, PartRestore, PointRun};
+use skep_core::reconcile::Env;
+use skep_core::store::{Group, State};
+use skep_core::volumes::parts::LocatedVolumes;
+use skep_core::volumes::protection::{ProtectionError, targets};
 use skep_proto::ControlError;
 use skep_proto::model::backup::{
-    BackupHistory, BackupList, BackupRequest, BackupTurn, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
+    BackupList, BackupRequest, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
 };
-use skep_proto::model::protection::Protection;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::Confidential;
-use skep_proto::model::schedule::ScheduleError;
-use skep_proto::model::{Labels, SecretSpec, Timestamp};
+use skep_proto::model::{Labels, ServiceId};
+
+use crate::Documents;
 
 /// A part of [`crate::ControlPlane`]. Without the name of a target, a call means the usual or the only one.
 #[async_trait]
@@ -40,30 +45,25 @@ pub trait Protect: Send + Sync {
     fn points(&self) -> &dyn PointWork;
 }
 
+/// Returns what to change in a state, or `None` if nothing is left to do.
+pub type StateEdit<'a> = &'a (dyn Fn(&State, &mut Env<'_>) -> Result<Option<Group>, ProtectionError> + Send + Sync);
+
 /// What the leader needs to make and to restore [recovery points](skep_proto::model::stack::points).
 #[async_trait]
-pub trait PointWork: Send + Sync {
+pub trait PointWork: Documents {
     /// The term in which this manager leads.
     fn term_led(&self) -> Option<u64>;
     fn repositories(&self) -> &dyn Repositories;
-    fn access(&self, target: &str, repository: &str) -> Result<RepositoryAccess, ControlError>;
-    /// What a schedule asks for now, by the rule that volumes follow too. Pure.
-    fn turn(
-        &self,
-        history: &BackupHistory,
-        protection: &Protection,
-        now: Timestamp,
-    ) -> Result<BackupTurn, ScheduleError>;
-    /// With its content.
-    fn secret(&self, name: &str) -> Option<SecretSpec>;
-    /// Has the nodes save the parts, and returns the sequence of their backups. The records get the results.
-    async fn save_parts(&self, run: &PointRun) -> Result<u64, ControlError>;
-    /// Has a node fetch a part beside its present data. Can be repeated.
-    async fn fetch_part(&self, part: &PartRestore) -> Result<(), ControlError>;
-    /// Has the nodes put all these fetched parts in place, or none. Can be repeated.
-    async fn replace_parts(&self, names: &[String]) -> Result<(), ControlError>;
-    /// Keeps the record of a volume from showing a backup that is gone.
-    async fn forget_backup(&self, id: &str) -> Result<(), ControlError>;
-    /// Ends the saving and the fetching of a stack's parts.
-    async fn cancel_parts(&self, stack: &str) -> Result<(), ControlError>;
+    /// The state as this manager has it, with the content of secrets and the keys of targets.
+    fn whole_state(&self) -> Arc<State>;
+    /// Commits an edit. When another write comes first, the edit is made again from the new state.
+    async fn commit(&self, edit: StateEdit<'_>) -> Result<(), ControlError>;
+    /// Removes a service as a client would.
+    async fn remove_service(&self, id: ServiceId) -> Result<(), ControlError>;
+    /// As [`Protect::back_up_state`].
+    async fn back_up_managers(&self, request: StateBackupRequest) -> Result<(), ControlError>;
+
+    fn access(&self, target: &str, repository: &str) -> Result<RepositoryAccess, ControlError> {
+        Ok(targets::access(&self.whole_state(), target, repository)?)
+    }
 }

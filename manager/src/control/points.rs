@@ -1,23 +1,18 @@
 //! The manager's part in the recovery points of stacks.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_backend::repositories::Repositories;
-use skep_control::protection::PointWork;
-use skep_core::volumes::parts::{PartRestore, PointRun};
-use skep_core::volumes::protection::{points, schedule, targets};
+use skep_control::protection::{PointWork, Protect, StateEdit};
 use skep_proto::ControlError;
-use skep_proto::model::backup::{BackupHistory, BackupTurn, RepositoryAccess};
-use skep_proto::model::protection::Protection;
-use skep_proto::model::schedule::ScheduleError;
+use skep_proto::model::ServiceId;
+use skep_proto::model::backup::{RepositoryAccess, StateBackupRequest};
 use skep_proto::model::stack::points::{REPOSITORY, Summary};
-use skep_proto::model::{ClusterVolume, SecretSpec, Timestamp};
 
 use super::Control;
-use super::protection::to_control_error;
 use crate::reconcile::Env;
-use crate::store::Change;
+use crate::store::State;
 
 #[async_trait]
 impl PointWork for Control {
@@ -29,61 +24,24 @@ impl PointWork for Control {
         &*self.parts.repositories
     }
 
-    fn access(&self, target: &str, repository: &str) -> Result<RepositoryAccess, ControlError> {
-        targets::access(&self.parts.store.view(), target, repository).map_err(to_control_error)
+    fn whole_state(&self) -> Arc<State> {
+        self.parts.store.view()
     }
 
-    fn turn(
-        &self,
-        history: &BackupHistory,
-        protection: &Protection,
-        now: Timestamp,
-    ) -> Result<BackupTurn, ScheduleError> {
-        let calendar = schedule::calendar(&protection.schedule, &protection.time_zone)?;
-        Ok(schedule::turn(history, calendar.as_ref(), now))
-    }
-
-    fn secret(&self, name: &str) -> Option<SecretSpec> {
-        Some(self.parts.store.view().secrets().named(name)?.spec.clone())
-    }
-
-    async fn save_parts(&self, run: &PointRun) -> Result<u64, ControlError> {
-        let committed = AtomicU64::new(0);
+    async fn commit(&self, edit: StateEdit<'_>) -> Result<(), ControlError> {
         self.change_latest_together(|state| {
-            let (changes, sequence) = points::save(state, run, &mut rand::rng()).map_err(to_control_error)?;
-            committed.store(sequence, Ordering::Relaxed);
-            Ok(Some(changes))
-        })
-        .await?;
-        Ok(committed.into_inner())
-    }
-
-    async fn fetch_part(&self, part: &PartRestore) -> Result<(), ControlError> {
-        self.change_latest_together(|state| {
-            points::fetch(state, part, &mut Env { now: (self.parts.clocks.cluster)(), rng: &mut rand::rng() })
-                .map_err(to_control_error)
+            let mut env = Env { now: (self.parts.clocks.cluster)(), rng: &mut rand::rng() };
+            Ok(edit(state, &mut env)?)
         })
         .await
     }
 
-    async fn replace_parts(&self, names: &[String]) -> Result<(), ControlError> {
-        self.change_latest_together(|state| points::replace(state, names).map_err(to_control_error)).await
+    async fn remove_service(&self, id: ServiceId) -> Result<(), ControlError> {
+        self.remove_service(&id.to_string()).await
     }
 
-    async fn forget_backup(&self, id: &str) -> Result<(), ControlError> {
-        self.change_latest(|state| {
-            let is_last = |history: &BackupHistory| history.last.as_ref().is_some_and(|last| last.id == id);
-            let record = state.volumes().values().find(|record| record.backups.as_ref().is_some_and(is_last));
-            Ok(record.map(|record| {
-                let backups = record.backups.clone().map(|history| BackupHistory { last: None, ..history });
-                Change::update(&ClusterVolume { backups, ..(**record).clone() })
-            }))
-        })
-        .await
-    }
-
-    async fn cancel_parts(&self, stack: &str) -> Result<(), ControlError> {
-        self.change_latest_together(|state| Ok(points::cancel(state, stack))).await
+    async fn back_up_managers(&self, request: StateBackupRequest) -> Result<(), ControlError> {
+        self.back_up_state(request).await.map(drop)
     }
 }
 

@@ -8,7 +8,7 @@ use skep_control::protection::{PointWork, Protect};
 use skep_core::volumes::moves::request::MoveError;
 use skep_core::volumes::parts::LocatedVolumes;
 use skep_core::volumes::protection::{
-    self, ProtectionError, backups, labels, last_backups, recovery, restored, retirement, targets,
+    self, ProtectionError, backups, labels, last_backups, points, recovery, restored, retirement, targets,
 };
 use skep_identity::recovery::RecoveryPassword;
 use skep_proto::ControlError;
@@ -39,7 +39,7 @@ impl Protect for Control {
         }
         let target = describe(&state, &new)?;
         let before = targets::find(&state, &new.name).ok();
-        let access = targets::access_to(&state, &target, STATE_REPOSITORY).map_err(to_control_error)?;
+        let access = targets::access_to(&state, &target, STATE_REPOSITORY)?;
         let probe = || self.parts.repositories.probe(&access);
         if matches!(target.place, Place::Bucket(_)) {
             probe().await.map_err(ControlError::FailedPrecondition)?;
@@ -64,7 +64,7 @@ impl Protect for Control {
 
     async fn remove_target(&self, name: &str, force: bool) -> Result<(), ControlError> {
         self.change_latest(|state| {
-            let name = &targets::find(state, name).map_err(to_control_error)?.name;
+            let name = &targets::find(state, name)?.name;
             if !force {
                 targets::check_unused(state, name).map_err(refused)?;
             }
@@ -94,16 +94,16 @@ impl Protect for Control {
 
     async fn remove_backup(&self, volume: Option<&str>, target: &str, id: &str) -> Result<(), ControlError> {
         let state = self.read().await?;
-        restored::check_may_write(&state).map_err(to_control_error)?;
+        restored::check_may_write(&state)?;
         let records = state.volumes_named(volume.unwrap_or_default());
         if let Some(record) = records.iter().find(|record| record.backup_run.is_some() || record.recovery.is_some()) {
-            return Err(to_control_error(ProtectionError::Busy(record.name().to_owned())));
+            return Err(ProtectionError::Busy(record.name().to_owned()).into());
         }
         let access = repository(&state, volume, target)?;
         self.check_not_part(&access, id).await?;
         let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume) };
         self.parts.repositories.remove(&access, removal).await.map_err(ControlError::FailedPrecondition)?;
-        self.forget_backup(id).await
+        self.commit(&|state, _| Ok(points::forget_backup(state, id))).await
     }
 
     async fn set_volume(&self, name: &str, settings: Labels) -> Result<(), ControlError> {
@@ -134,7 +134,7 @@ impl Protect for Control {
             Ok::<_, ControlError>(protection::locate(state, name, node.as_deref(), &mut rand::rng()))
         };
         self.wait_while(|state| locate(state).is_ok_and(|found| is_unknown(&found))).await;
-        locate(&*self.read().await?)?.map_err(to_control_error)
+        locate(&*self.read().await?)?.map_err(ControlError::from)
     }
 }
 
@@ -144,11 +144,11 @@ impl Control {
         let name = new.name.clone();
         let retired = new.retire_as.clone();
         let successor = NewTarget { name: retired.clone(), retire_as: String::new(), ..new };
-        retirement::check_successor(state, &name, &retired).map_err(to_control_error)?;
-        retirement::check_apart(state, &describe(state, &successor)?).map_err(to_control_error)?;
+        retirement::check_successor(state, &name, &retired)?;
+        retirement::check_apart(state, &describe(state, &successor)?)?;
         let password = self.add_target(successor).await?;
         self.change_latest_together(|state| {
-            retirement::retire(state, &name, &retired).map(Some).map_err(to_control_error)
+            retirement::retire(state, &name, &retired).map(Some).map_err(ControlError::from)
         })
         .await?;
         Ok(password)
@@ -160,7 +160,7 @@ impl Control {
             targets::find(before, &target.name).is_ok_and(|known| targets::is_same_place(&known.place, &target.place));
         let mut missing = BTreeSet::new();
         for last_backups::LastBackup { repository, id } in last_backups::in_target(before, &target.name) {
-            let access = targets::access_to(before, target, &repository).map_err(to_control_error)?;
+            let access = targets::access_to(before, target, &repository)?;
             let listed = self.parts.repositories.list(&access, &id).await;
             if !listed.map_or(has_stayed, |catalog| catalog.backups.iter().any(|backup| backup.id == id)) {
                 missing.insert(id);
@@ -175,7 +175,7 @@ impl Control {
     async fn put_target(&self, target: &BackupTarget) -> Result<(), ControlError> {
         self.change_latest(|state| {
             let cluster = targets::put(state.cluster().ok_or(ControlError::NotInSwarm)?, target);
-            Ok(Some(Change::update(&cluster.map_err(to_control_error)?)))
+            Ok(Some(Change::update(&cluster?)))
         })
         .await
     }
@@ -186,7 +186,7 @@ impl Control {
     ) -> Result<(), ControlError> {
         // A node may not have reported yet that the volume was created.
         self.wait_while(|state| is_unknown(&change(state))).await;
-        self.change_latest_together(|state| change(state).map(Some).map_err(to_control_error)).await
+        self.change_latest_together(|state| change(state).map(Some).map_err(ControlError::from)).await
     }
 }
 
@@ -203,7 +203,7 @@ fn repository(state: &State, volume: Option<&str>, target: &str) -> Result<Repos
         Some(usual) if target.is_empty() => usual,
         _ => target.to_owned(),
     };
-    targets::access(state, &target, &path).map_err(to_control_error)
+    targets::access(state, &target, &path).map_err(ControlError::from)
 }
 
 /// The id of the last recorded backup of a volume, or of the managers' state. Empty without one.
@@ -232,9 +232,5 @@ fn describe(state: &State, new: &NewTarget) -> Result<BackupTarget, ControlError
     };
     let node = targets::split_node_url(&new.url).map(|(node, _)| nodes::find_present(state, node)).transpose()?;
     targets::describe(state, new, &keys, node.as_deref(), &RecoveryPassword::generate(&mut rand::rng()))
-        .map_err(to_control_error)
-}
-
-pub(super) fn to_control_error(error: ProtectionError) -> ControlError {
-    if let ProtectionError::Invalid(text) = error { ControlError::InvalidArgument(text) } else { refused(error) }
+        .map_err(ControlError::from)
 }

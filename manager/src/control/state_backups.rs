@@ -12,7 +12,6 @@ use skep_proto::text::clip;
 use tokio_util::sync::CancellationToken;
 
 use super::Control;
-use super::protection::to_control_error;
 use crate::reconcile::SWEEP;
 use crate::store::{Change, State};
 
@@ -53,9 +52,9 @@ impl Control {
 
     pub(super) async fn set_state_backups(&self, request: &StateBackupRequest) -> Result<(), ControlError> {
         self.change_state_backups(|state, settings| {
-            restored::check_may_write(state).map_err(to_control_error)?;
+            restored::check_may_write(state)?;
             let target = targets::usual(state, &request.target, Some(&settings.target));
-            let target = &targets::find(state, target).map_err(to_control_error)?.name;
+            let target = &targets::find(state, target)?.name;
             // One backup to another target does not move the schedule.
             if settings.schedule.is_empty() || !request.schedule.is_empty() {
                 settings.target.clone_from(target);
@@ -119,7 +118,7 @@ impl Control {
         let clock = &self.parts.clocks.cluster;
         let is_due = |settings: &&StateBackups| settings.history.next_verification().is_some_and(|at| at <= clock());
         let Some(StateBackups { target, .. }) = settings(&state).filter(is_due) else { return Ok(()) };
-        let access = targets::access(&state, target, STATE_REPOSITORY).map_err(to_control_error)?;
+        let access = targets::access(&state, target, STATE_REPOSITORY)?;
         let damage = self.parts.repositories.verify(&access).await.err().unwrap_or_default();
         self.change_state_backups(|_, settings| {
             settings.history.verified_at = clock();

@@ -40,10 +40,15 @@ impl Stacks {
     /// # Errors
     /// When this node is not a manager.
     pub fn new(backend: Backend) -> Result<Self, StackError> {
-        let stacks = Self::without_images(backend.control()?, backend.node(), Workers::Threads);
+        Ok(Self::of_manager(backend.control()?, backend))
+    }
+
+    /// For a manager that leads, which it may do before its node's `backend` reaches it.
+    pub fn of_manager(control: Arc<dyn ControlPlane>, backend: Backend) -> Self {
+        let stacks = Self::without_images(control, backend.node(), Workers::Threads);
         let nodes = ClusterNodes { backend: backend.clone(), documents: Arc::clone(&stacks.documents) };
         let stacks = stacks.with_file_nodes(Arc::new(nodes));
-        Ok(Self { surveys: Some(Arc::new(backend.clone())), backend: Some(backend), ..stacks })
+        Self { surveys: Some(Arc::new(backend.clone())), backend: Some(backend), ..stacks }
     }
 
     /// For the manager of `node` where there is no engine, as in the simulation. It pins no images.

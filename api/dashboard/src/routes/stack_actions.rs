@@ -66,7 +66,7 @@ pub async fn backups(
     if session.role < Role::Admin {
         return not_allowed();
     }
-    let list = async { protection::list(&*app.observer.backend().control()?, &stack, "").await };
+    let list = async { protection::list(app.observer.backend().control()?.protect()?.points(), &stack, "").await };
     let list = list.await.map_err(|error| error.to_string());
     let snapshot = match app.observer.page_snapshot().await {
         Ok(snapshot) => snapshot,
@@ -125,21 +125,20 @@ impl StackAction {
             Self::SetVariable { name, value } => set_variable(backend, stack, name, value).await,
             Self::Protect => {
                 let policy = protection::policy(&*control.current_state().await?, Some(stack))?.unwrap_or_default();
-                protection::set_policy(control, Some(stack), Policy { is_on: true, ..policy }).await
+                protection::set_policy(control.protect()?.points(), Some(stack), Policy { is_on: true, ..policy }).await
             }
             Self::BackUp => {
-                protection::begin(control, stack, Work::Backup { target: String::new(), is_scheduled: false })
-                    .await
-                    .map(drop)
+                let work = Work::Backup { target: String::new(), is_scheduled: false };
+                protection::begin(control.protect()?.points(), stack, work).await.map(drop)
             }
             Self::Restore(restore) => {
                 // The point of another stack would replace this one by a copy of that.
-                let points = protection::list(control, stack, &restore.target).await?.backups;
+                let points = protection::list(control.protect()?.points(), stack, &restore.target).await?.backups;
                 let chosen = points.iter().find(|point| point.id == restore.point).and_then(Summary::of);
                 if chosen.is_none_or(|summary| summary.stack != stack) {
                     return Err(StackError::NotFound(format!("{stack} has no such backup")));
                 }
-                protection::begin(control, stack, Work::Restore(restore)).await.map(drop)
+                protection::begin(control.protect()?.points(), stack, Work::Restore(restore)).await.map(drop)
             }
             Self::EndPreview(own) => previews::end(control, &own).await.map(drop),
         }

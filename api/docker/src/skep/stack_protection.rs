@@ -47,13 +47,13 @@ async fn set_policy(
     Query(query): Query<PolicyQuery>,
     AnyJson(policy): AnyJson<Policy>,
 ) -> Result<StatusCode, ApiError> {
-    protection::set_policy(&*app.control()?, query.stack.as_deref(), policy).await?;
+    protection::set_policy(app.control()?.protect()?.points(), query.stack.as_deref(), policy).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `GET /skep/protection/points`: the recovery points of all stacks in `target`, or in the target of `stack`.
 async fn points(app: App, Query(query): Query<PointsQuery>) -> Result<Json<BackupList>, ApiError> {
-    Ok(Json(protection::list(&*app.control()?, &query.stack, &query.target).await?))
+    Ok(Json(protection::list(app.control()?.protect()?.points(), &query.stack, &query.target).await?))
 }
 
 /// `GET /skep/protection/stacks/{name}`: what the loss of a node or of all would cost a stack, and its last job.
@@ -63,7 +63,7 @@ async fn show(app: App, Path(stack): Path<String>) -> Result<Json<Exposure>, Api
 
 /// `POST /skep/protection/stacks/{name}/job`: has the leader make, restore or remove a recovery point.
 async fn begin(app: App, Path(stack): Path<String>, AnyJson(work): AnyJson<Work>) -> Result<Json<u64>, ApiError> {
-    Ok(Json(protection::begin(&*app.control()?, &stack, work).await?))
+    Ok(Json(protection::begin(app.control()?.protect()?.points(), &stack, work).await?))
 }
 
 /// `DELETE /skep/protection/stacks/{name}/job`: cancels that.

@@ -4,7 +4,7 @@ use skep_proto::model::protection::Capture;
 use skep_proto::model::recovery::Origin;
 use skep_proto::model::{Labels, NodeId};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PointRun {
     pub stack: String,
     pub target: String,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use skep_backend::image_transfer::SharedManifest;
-use skep_control::ControlPlane;
+use skep_control::Documents;
 use skep_control::duties::{AT_ONCE, Duty, Outcome, Runs};
 use skep_core::view::View;
 use skep_manifest::stack::STACK_LABEL;
@@ -196,7 +196,7 @@ fn forget_unneeded(
 
 /// `None` ends the entry of an image.
 pub async fn record(
-    control: &dyn ControlPlane,
+    control: &dyn Documents,
     changes: &BTreeMap<String, Option<ImageCopies>>,
 ) -> Result<(), StackError> {
     let next = |stored: Option<LocalImages>| {

@@ -2,49 +2,44 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `keeper` | the leader's duty: stores the jobs that are due, and runs the stored ones |
-//! | `schedule` | pure: applies the core's rule for scheduled backups to a stack |
-//! | `backup`, `restore`, `garbage` | the stored jobs |
-//! | `preview_data` | the job that copies the data for a new preview |
+//! | `schedule` | the leader's duty that stores a backup's job when it is due |
+//! | `jobs/` | the leader's duty that runs the stored jobs |
 //! | `point` | what a recovery point holds |
-//! | `namespace` | the share of kubectl's objects and pods in those jobs |
+//! | `restoration` | pure: what a restore does with a point |
 //! | `empty_starts` | looks in the targets for earlier data of new claims |
 //! | `copy`, `placement`, `guards` | pure: a point under another name, on other nodes, and behind today's guards |
-//! | `images`, `image_files` | second copies and backups of the images that no registry has |
+//! | `images` | second copies of the images that no registry has |
 //!
 //! Standbys are the managers' planner's: it passes the policy on to the stack's volumes.
 
-mod backup;
 mod copy;
 mod empty_starts;
-mod garbage;
 mod guards;
-mod image_files;
 pub(crate) mod images;
-mod keeper;
-mod namespace;
+mod jobs;
 mod placement;
 mod point;
-mod preview_data;
-mod restore;
+mod restoration;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
 pub use self::empty_starts::EmptyStarts;
-pub use self::image_files::clear_scratch;
 pub use self::images::ImageKeeper;
-pub use self::keeper::Keeper;
+pub use self::jobs::{Keeper, clear_scratch};
+pub use self::schedule::Schedules;
 
 use std::sync::Arc;
 
-use skep_control::ControlPlane;
+use skep_control::Documents;
+use skep_control::protection::PointWork;
 use skep_core::exposure::{Exposure, data, is_namespace};
 use skep_core::view::View;
+use skep_core::volumes::protection::schedule::calendar;
 use skep_operations::documents;
 use skep_proto::ControlError;
 use skep_proto::labels::{BACKUP_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
-use skep_proto::model::backup::{BackupHistory, BackupList};
+use skep_proto::model::backup::BackupList;
 use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::wanted::Wanted;
@@ -61,14 +56,13 @@ pub const CANCELLED: &str = "it was cancelled";
 ///
 /// # Errors
 /// For an invalid policy, and for an unknown stack.
-pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy: Policy) -> Result<(), StackError> {
+pub async fn set_policy(control: &dyn PointWork, stack: Option<&str>, policy: Policy) -> Result<(), StackError> {
     let state = control.current_state().await?;
-    let work = control.protect()?.points();
     policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
-    let first_turn = work.turn(&BackupHistory::default(), &policy.protection(), state.now());
-    first_turn.map_err(|error| StackError::Invalid(error.to_string()))?;
-    if policy.is_on && !policy.protection().target.is_empty() {
-        work.access(&policy.protection().target, points::REPOSITORY)?;
+    let protection = policy.protection();
+    calendar(&protection.schedule, &protection.time_zone).map_err(|error| StackError::Invalid(error.to_string()))?;
+    if policy.is_on && !protection.target.is_empty() {
+        control.access(&protection.target, points::REPOSITORY)?;
     }
     let policy = Policy { covers_namespaces: stack.is_none(), ..policy };
     let Some(stack) = stack else {
@@ -117,19 +111,18 @@ pub fn exposure(state: &View, stack: &str) -> Result<Exposure, StackError> {
 ///
 /// # Errors
 /// When the target cannot be read.
-pub async fn list(control: &dyn ControlPlane, stack: &str, target: &str) -> Result<BackupList, StackError> {
+pub async fn list(control: &dyn PointWork, stack: &str, target: &str) -> Result<BackupList, StackError> {
     let state = control.current_state().await?;
-    let work = control.protect()?.points();
-    let access = work.access(&target_of(&state, stack, target)?, points::REPOSITORY)?;
+    let access = control.access(&target_of(&state, stack, target)?, points::REPOSITORY)?;
     let latest = state.points(stack)?.history.last.unwrap_or_default().id;
-    Ok(access.list(work.repositories().list(&access, &latest).await.map_err(failed)?))
+    Ok(access.list(control.repositories().list(&access, &latest).await.map_err(failed)?))
 }
 
 /// Stores a job for the leader, and returns its number.
 ///
 /// # Errors
 /// While the stack has another, and for what cannot succeed.
-pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> Result<u64, StackError> {
+pub async fn begin(control: &dyn PointWork, stack: &str, mut work: Work) -> Result<u64, StackError> {
     let state = control.current_state().await?;
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
@@ -151,8 +144,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
             target.clear();
         }
         Work::Backup { target, .. } | Work::Remove { target, .. } | Work::Restore(points::Restore { target, .. }) => {
-            *target =
-                control.protect()?.points().access(&target_of(&state, stack, target)?, points::REPOSITORY)?.target;
+            *target = control.access(&target_of(&state, stack, target)?, points::REPOSITORY)?.target;
         }
     }
     let begun = change(control, stack, |points| {
@@ -184,7 +176,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
 ///
 /// # Errors
 /// Without a job, and once a restore has begun to replace data.
-pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), StackError> {
+pub async fn cancel(control: &dyn Documents, stack: &str) -> Result<(), StackError> {
     let cancel = |points: &mut Points| match &mut points.job {
         Some(job) if job.stage <= Stage::Fetching => {
             job.stage = Stage::Ending;
@@ -302,7 +294,7 @@ fn target_of(state: &View, stack: &str, asked: &str) -> Result<String, StackErro
 }
 
 async fn change(
-    control: &dyn ControlPlane,
+    control: &dyn Documents,
     stack: &str,
     change: impl Fn(&mut Points) -> Result<(), String>,
 ) -> Result<Points, StackError> {

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_core::apply::{Base64, FileContent};
+use skep_core::exposure::data::{Copies, Place};
 use skep_core::namespace_objects::SavedObjects;
 use skep_core::release::with_network_names;
 use skep_core::view::View;
+use skep_core::volumes::parts::PointRun;
 use skep_docker_json::as_json;
 use skep_docker_json::credentials::Credentials;
 use skep_proto::labels::FILE_LABEL;
@@ -14,6 +16,7 @@ use skep_proto::model::container::Mount;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::plan::{How, Prune};
+use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::storage::Storage;
 use skep_proto::model::stack::wanted::{FileWanted, Wanted, version_of};
 use skep_proto::model::{FileKind, Labels, NetworkSpec, SecretSpec, ServiceSpec};
@@ -136,6 +139,42 @@ impl Point {
             .transpose()?
             .map(|follow| follow.source.url);
         Ok(point)
+    }
+
+    /// Adds the parts, still without their backups. Returns the run that saves them.
+    pub fn add_parts(&mut self, state: &View, policy: &Policy, target: &str) -> PointRun {
+        let stack = self.wanted.name.clone();
+        let mut run = PointRun { stack, target: target.to_owned(), ..PointRun::default() };
+        for data in Copies::of(state).data(&run.stack, self.specs()) {
+            let (record, node, folder) = match (data.place, policy.exclude.contains(&data.name)) {
+                (Place::Volume { name, node }, false) => {
+                    run.volumes.push(name.clone());
+                    (name, node, None)
+                }
+                (Place::Folder { name, path, node }, false) => {
+                    run.folders.push((path.clone(), node));
+                    (name, node, Some(path))
+                }
+                (Place::PerNode | Place::Elsewhere | Place::Unnamed, _) | (_, true) => {
+                    self.omitted.push(data.name);
+                    continue;
+                }
+            };
+            if policy.live.contains(&data.name) {
+                run.live.push(record.clone());
+            }
+            let node = state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
+            self.parts.push(Part {
+                name: data.name,
+                repository: record.clone(),
+                record,
+                folder,
+                node,
+                ..Part::default()
+            });
+        }
+        self.omitted.dedup();
+        run
     }
 
     pub fn set_objects(&mut self, objects: Option<SavedObjects>) {

@@ -5,7 +5,7 @@ use skep_proto::model::stack::points::{Points, Restore, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 
 use super::copy;
-use super::keeper::{self, PointJob};
+use super::jobs::{self, StoredJob};
 use super::point::{Part, Point};
 use crate::testing::Cluster;
 
@@ -141,9 +141,9 @@ fn a_cancellation_replaces_the_run_of_a_job_and_its_end_removes_it() {
     let mut cluster = Cluster::new();
     let mut stored = |points: &Points| {
         cluster.put(&Points::path("demo"), points.content());
-        keeper::jobs(&cluster.state()).into_iter().find(|job| matches!(job, PointJob::Stored { .. }))
+        jobs::stored(&cluster.state()).pop_first()
     };
-    let job = |is_cancelled| Some(PointJob::Stored { stack: "demo".into(), number: 1, is_cancelled });
+    let job = |is_cancelled| Some(StoredJob { stack: "demo".into(), number: 1, is_cancelled });
     let mut points = Points::default();
     points.begin(Work::Restore(Restore::default()));
     assert_eq!(stored(&points), job(false));

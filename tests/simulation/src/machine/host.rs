@@ -29,7 +29,8 @@ use skep_proto::model::node::NodeHealth;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
-use skep_stack::protection::{EmptyStarts, Keeper};
+use skep_stack::Stacks;
+use skep_stack::protection::{EmptyStarts, Keeper, Schedules};
 use tokio::task::JoinSet;
 
 use super::bucket::Bucket;
@@ -191,10 +192,11 @@ struct WithoutEngine;
 #[async_trait]
 impl Duties for WithoutEngine {
     async fn run(&self, driver: DutyDriver) {
-        let keeper = Keeper::without_images(Arc::clone(&driver.control), Some(driver.node), disk::WORKERS);
-        let points = driver.drive(Arc::new(keeper));
+        let schedules = driver.drive(Arc::new(Schedules { documents: driver.control.clone(), objects: None }));
+        let stacks = Stacks::without_images(Arc::clone(&driver.control), Some(driver.node), disk::WORKERS);
+        let points = driver.drive(Arc::new(Keeper::new(Arc::clone(&driver.points), stacks)));
         let empty_starts = driver.drive(Arc::new(EmptyStarts::new(Arc::clone(&driver.control))));
-        tokio::join!(points, empty_starts);
+        tokio::join!(schedules, points, empty_starts);
     }
 }
 

@@ -22,7 +22,7 @@ impl Client {
     pub(super) async fn end_stack_schedule(&self) -> Result<(), StackError> {
         let Some(mut policy) = self.control.state().policy(PROTECTED)? else { return Ok(()) };
         policy.settings.insert(BACKUP_LABEL.into(), "never".into());
-        protection::set_policy(&*self.control, Some(PROTECTED), policy).await
+        protection::set_policy(self.control.protect()?.points(), Some(PROTECTED), policy).await
     }
 
     pub(super) async fn protect_stack(&mut self) -> Result<(), StackError> {
@@ -41,7 +41,8 @@ impl Client {
         }
         for _ in 0..4 {
             sleep(Duration::from_millis(self.rng.random_range(0..15_000))).await;
-            let BackupList { target, backups, .. } = protection::list(&*self.control, PROTECTED, "").await?;
+            let BackupList { target, backups, .. } =
+                protection::list(self.control.protect()?.points(), PROTECTED, "").await?;
             if self.ledger.lock().is_recovering {
                 break;
             }
@@ -60,7 +61,7 @@ impl Client {
                 }
             };
             crate::trace::note(format_args!("{}: {work:?}", self.label));
-            protection::begin(&*self.control, PROTECTED, work).await?;
+            protection::begin(self.control.protect()?.points(), PROTECTED, work).await?;
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
+use skep_proto::ControlError;
 use skep_proto::model::recovery::LastRound;
 use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp, VolumeId};
 
@@ -92,6 +93,15 @@ pub enum ProtectionError {
          it has replaced the old cluster, run `skep backup-target resume`"
     )]
     Restored,
+}
+
+impl From<ProtectionError> for ControlError {
+    fn from(error: ProtectionError) -> Self {
+        match error {
+            ProtectionError::Invalid(text) => Self::InvalidArgument(text),
+            refusal => Self::FailedPrecondition(refusal.to_string()),
+        }
+    }
 }
 
 impl From<MoveError> for ProtectionError {

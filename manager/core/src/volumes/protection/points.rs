@@ -1,7 +1,7 @@
 //! Backs up the parts of a stack's recovery point in one run, and restores them.
 
 use rand::Rng;
-use skep_proto::model::backup::BackupRun;
+use skep_proto::model::backup::{BackupHistory, BackupRun};
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::stack::points::{Points, folder_name};
 use skep_proto::model::volume::StackPath;
@@ -93,6 +93,15 @@ pub fn replace(state: &State, names: &[String]) -> Result<Option<Group>, Protect
     Ok(Some(VolumeGroup { state, records }.change(mark_as_last)))
 }
 
+/// Keeps the record of a volume from showing a backup that is gone.
+pub fn forget_backup(state: &State, id: &str) -> Option<Group> {
+    let is_last = |history: &BackupHistory| history.last.as_ref().is_some_and(|last| last.id == id);
+    let record = state.volumes().values().find(|record| record.backups.as_ref().is_some_and(is_last))?;
+    let backups = record.backups.clone().map(|history| BackupHistory { last: None, ..history });
+    Some(Group::of(Change::update(&ClusterVolume { backups, ..(**record).clone() })))
+}
+
+/// Ends the saving or the fetching of a stack's parts.
 pub fn cancel(state: &State, stack: &str) -> Option<Group> {
     let all = state.volumes().values().map(|record| &**record);
     let saving: Vec<_> = all

@@ -19,10 +19,10 @@ use skep_proto::model::stack::points::{IMAGES, PART_LINEAGE};
 use tokio::fs;
 use tokio::io::AsyncWriteExt;
 
-use super::keeper::{Keeper, Run};
-use super::point::Point;
-use super::{failed, images};
+use super::{Engine, Keeper, Run};
 use crate::StackError;
+use crate::protection::point::Point;
+use crate::protection::{failed, images};
 
 /// OCI image-spec, "Image Manifest".
 #[derive(Deserialize)]
@@ -72,7 +72,7 @@ impl Run {
         target: &str,
         sequence: u64,
     ) -> Result<Option<Backup>, StackError> {
-        let Some((backend, folder)) = &self.keeper.engine else { return Ok(None) };
+        let Some(Engine { backend, scratch: folder }) = &self.keeper.engine else { return Ok(None) };
         let save = async {
             let state = self.control.state();
             for image in point.specs().flat_map(|spec| spec.task.images()).map(str::to_owned).collect::<BTreeSet<_>>() {
@@ -117,7 +117,8 @@ impl Run {
 
     /// Installs on this node those that no node has.
     pub async fn restore_images(&self, point: &Point, target: &str) -> Result<(), StackError> {
-        let (Some((backend, folder)), Some(id)) = (&self.keeper.engine, &point.blobs) else { return Ok(()) };
+        let Some(Engine { backend, scratch: folder }) = &self.keeper.engine else { return Ok(()) };
+        let Some(id) = &point.blobs else { return Ok(()) };
         let mut missing = Vec::new();
         for (image, manifest) in &point.images {
             if images::holders(backend, &self.control.state(), image).await?.is_empty() {

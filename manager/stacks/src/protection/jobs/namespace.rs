@@ -12,18 +12,17 @@ use skep_core::ownership::PORTS;
 use skep_core::stacks::Step;
 use skep_core::view::View;
 use skep_proto::ControlError;
-use skep_proto::model::ServiceSpec;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::stack::points::Interruption;
+use skep_proto::model::{ServiceSpec, Timestamp};
 use skep_proto::text::clip;
-use tokio::time::timeout;
 
-use super::keeper::Run;
-use super::point::Point;
-use super::{failed, services};
+use super::{Run, Wait};
 use crate::StackError;
+use crate::protection::point::Point;
+use crate::protection::{failed, services};
 
 /// For the creation of all services. A step that the cluster refuses is planned again for ever.
 const PLANNED: Duration = Duration::from_secs(60);
@@ -60,8 +59,7 @@ impl Run {
         Ok(notes)
     }
 
-    /// Returns when their services are removed. Their tasks may still run.
-    pub async fn stop_pods(&self) -> Result<(), StackError> {
+    pub async fn stop_pods(&self) -> Result<Wait, StackError> {
         let present = services(&*self.control.current_state().await?, &self.stack);
         let images = images_of(present.iter().map(|service| &service.spec).filter(|spec| spec.is_of_kubectl()));
         self.update(|points| {
@@ -69,8 +67,7 @@ impl Run {
             points.interruption.get_or_insert_with(first).is_stopped = true;
         })
         .await?;
-        let objects = self.objects()?;
-        self.wait_for(|state| objects.is_planned(state, &self.stack).then_some(())).await
+        Ok(Wait::StoppedPods)
     }
 
     /// `decided` is [`Job::kept`](skep_proto::model::stack::points::Job::kept). It is stored before the first write,
@@ -111,17 +108,16 @@ impl Run {
         }
     }
 
-    /// With the images of a restored point, or else with those that they had. Returns when their services are created.
-    pub async fn start_pods(&self, restored: Option<&Point>) -> Result<(), StackError> {
+    /// With the images of a restored point, or else with those that they had. Returns how long the job is to wait
+    /// for their services.
+    pub async fn start_pods(&self, restored: Option<&Point>) -> Result<Timestamp, StackError> {
         self.update(|points| {
             let before = points.interruption.take().unwrap_or_default();
             let images = restored.map_or(before.images, |point| images_of(point.pods.values()));
             points.interruption = Some(Interruption { is_stopped: false, images });
         })
         .await?;
-        let objects = self.objects()?;
-        let planned = self.wait_for(|state| objects.is_planned(state, &self.stack).then_some(()));
-        timeout(PLANNED, planned).await.unwrap_or(Ok(()))
+        Ok(self.now().after(PLANNED))
     }
 
     /// Fails if the planner has left an object without effect.

@@ -1,7 +1,7 @@
 //! The leader's work that reaches beyond the store: to nodes, git hosts and backup targets.
 //!
 //! A [`Duty`] is a planner with a shell. The planner lists the jobs that a state has, and says when each is due. The
-//! shell runs one job once. The leader's driver does the rest (`manager/src/reconcile/duties.rs`).
+//! shell runs one job once. A [`Roster`] does the rest, under the leader's driver.
 //!
 //! Guarantees:
 //! - Jobs run only on the leader, after the migration of the stored state. They are cancelled when its term ends.
@@ -10,6 +10,10 @@
 //!
 //! A new leader knows no [`Runs`], and repeats what was interrupted. So a shell must be safe to repeat, and stores all
 //! that must not be lost.
+
+mod roster;
+
+pub use self::roster::Roster;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +31,7 @@ pub trait Duty: Send + Sync + 'static {
     /// Identifies a piece of work for as long as it stays the same.
     type Job: Ord + Clone + Send + Sync + 'static;
     /// What a successful run leaves for the planner and for the next run.
-    type Note: Copy + Send + Sync + 'static;
+    type Note: Clone + Send + Sync + 'static;
     /// Name in log messages.
     const NAME: &'static str;
     /// The shortest time between two plans, which limits their cost in a cluster that keeps changing.

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_core::volumes::protection::points::forget_backup;
 use skep_proto::model::backup::RepositoryAccess;
 use skep_proto::model::repository::{Backup, Catalog, Removal};
 use skep_proto::model::stack::points::{Garbage, Points, REPOSITORY, Summary};
 
-use super::failed;
-use super::keeper::Run;
+use super::Run;
 use crate::StackError;
+use crate::protection::failed;
 
 /// Backups in the record. Further points expire again at the next run.
 const MAX_BACKUPS: usize = 2000;
@@ -84,6 +85,6 @@ impl Run {
         if backups.iter().any(|backup| backup.id == id) || damaged.iter().any(|backup| backup.id == id) {
             work.repositories().remove(access, removal).await.map_err(failed)?;
         }
-        Ok(work.forget_backup(&id).await?)
+        Ok(work.commit(&|state, _| Ok(forget_backup(state, &id))).await?)
     }
 }
