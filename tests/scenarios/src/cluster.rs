@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::journal::Journal;
+use crate::target::MemoryTarget;
 
 /// The first of January 2027, at midnight.
 const EPOCH: Timestamp = Timestamp(1_798_761_600_000);
@@ -28,6 +29,7 @@ pub struct Cluster {
     /// Each version in which the leader has nothing left to do.
     pub settled: watch::Sender<Arc<State>>,
     pub journal: Mutex<Journal>,
+    pub target: MemoryTarget,
 }
 
 impl Cluster {
@@ -40,6 +42,7 @@ impl Cluster {
             began: Instant::now(),
             has_changed: Notify::new(),
             journal: Mutex::default(),
+            target: MemoryTarget::default(),
         }
     }
 

@@ -12,6 +12,7 @@ use skep_proto::model::transfer::{AssignedVolume, TransferPeer, TransferReport, 
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
+use crate::disk_backups::Transfers;
 use crate::machine::{Machine, Machines};
 
 /// Between two looks at the orders, while a node has any.
@@ -24,6 +25,7 @@ pub struct Disk {
     copies: BTreeMap<String, Round>,
     /// When the node first saw each failover, by its epoch.
     fences: BTreeMap<u64, Instant>,
+    pub transfers: Transfers,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -61,6 +63,8 @@ impl Machines {
         let orders = orders::of_node(state, machine.id);
         let mut transfers: Vec<_> = orders.volumes.iter().filter_map(|order| self.play_role(machine, order)).collect();
         transfers.extend(orders.standbys.iter().flat_map(|order| self.stand_by(machine, order)));
+        transfers.extend(orders.backups.iter().flat_map(|order| machine.back_up(order, cluster)));
+        transfers.extend(orders.restores.iter().filter_map(|order| machine.restore(order, cluster)));
         let mut volumes: Vec<_> = machine.engine.volumes.lock().keys().cloned().collect();
         if machine.disk.lock().condition == Condition::Failed {
             volumes.clear();
@@ -74,7 +78,10 @@ impl Machines {
                 });
             });
         }
-        !(orders.volumes.is_empty() && orders.standbys.is_empty())
+        !(orders.volumes.is_empty()
+            && orders.standbys.is_empty()
+            && orders.backups.is_empty()
+            && orders.restores.is_empty())
     }
 
     /// The peer, if it can send its volumes.

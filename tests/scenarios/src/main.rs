@@ -1,9 +1,12 @@
 //! Runs scenarios: text files with Compose files, commands, faults and the expected output. `README.md` has the format.
 
 mod apply;
+mod backups;
 mod cluster;
 mod containers;
+mod disk_backups;
 mod disks;
+mod duties;
 mod journal;
 mod machine;
 mod previews;
@@ -15,6 +18,7 @@ mod secrets;
 mod sent_files;
 mod shell;
 mod show;
+mod target;
 
 // For the features of its libraries: see Cargo.toml.
 use skep_features as _;

@@ -32,7 +32,7 @@ impl Shell {
 #[async_trait]
 impl Deletions for Shell {
     async fn remove_service(&self, id: ServiceId) -> Result<(), ControlError> {
-        self.remove(&id.to_string())
+        self.cluster.remove(&id.to_string())
     }
 
     async fn remove_volumes(&self, node: NodeId, names: Vec<String>) -> Result<(), RemoteError> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -19,10 +20,12 @@ use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::wanted::sources::Environment;
 use skep_proto::model::{Availability, ServiceMode};
 use skep_stack::Stacks;
+use tokio::task::JoinSet;
 
 use crate::apply::{ApplyFlags, Source};
 use crate::cluster::Cluster;
 use crate::disks::Condition;
+use crate::duties;
 use crate::machine::Machines;
 use crate::program::duration;
 use crate::script::{Script, Step};
@@ -40,6 +43,8 @@ pub struct Shell {
     pub cluster: Arc<Cluster>,
     pub machines: Arc<Machines>,
     pub stacks: Stacks,
+    /// The present leader's duties.
+    term: JoinSet<()>,
     pub uploads: Arc<Uploads>,
     pub directory: PathBuf,
     /// The `-e` of the present step; `None` for production.
@@ -58,12 +63,12 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
     let cluster = Arc::new(Cluster::new());
     let machines = Arc::new(Machines::start(&nodes, &cluster));
     let uploads = Arc::<Uploads>::default();
-    let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE).with_file_nodes(uploads.clone());
     let directory = PathBuf::from("/home").join(PROJECT);
     let mut shell = Shell {
         cluster: Arc::clone(&cluster),
         machines: Arc::clone(&machines),
-        stacks,
+        stacks: stacks(&cluster, &machines, &uploads),
+        term: duties::begin_term(&cluster, stacks(&cluster, &machines, &uploads)),
         uploads,
         directory,
         environment: None,
@@ -101,6 +106,10 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
     }
 }
 
+fn stacks(cluster: &Arc<Cluster>, machines: &Arc<Machines>, uploads: &Arc<Uploads>) -> Stacks {
+    Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE).with_file_nodes(uploads.clone())
+}
+
 impl Shell {
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
         self.environment = None;
@@ -122,7 +131,7 @@ impl Shell {
         Ok(Vec::new())
     }
 
-    fn event(&self, words: &[&str]) -> anyhow::Result<()> {
+    fn event(&mut self, words: &[&str]) -> anyhow::Result<()> {
         match *words {
             [node, "loses", "power"] => self.machines.named(node)?.lose_power(),
             ["the", "node", "of", service, "loses", "power"] => {
@@ -144,7 +153,12 @@ impl Shell {
             ["the", "power", "returns"] => {
                 self.machines.all.iter().filter(|one| !one.is_on()).for_each(|one| one.boot())
             }
-            ["another", "manager", "leads"] => self.cluster.change(|world| *world = world.under_new_leader()),
+            ["another", "manager", "leads"] => {
+                self.cluster.change(|world| *world = world.under_new_leader());
+                self.term = duties::begin_term(&self.cluster, stacks(&self.cluster, &self.machines, &self.uploads));
+            }
+            ["the", "target", "is", "away"] => self.cluster.target.is_away.store(true, Ordering::Relaxed),
+            ["the", "target", "is", "back"] => self.cluster.target.is_away.store(false, Ordering::Relaxed),
             [service, "exits", "with", code] => self.end(service, code.parse()?, Cause::Exited)?,
             _ => bail!("there is no such step: see README.md"),
         }
@@ -172,6 +186,13 @@ impl Shell {
             ["skep", "route", "ls"] => self.routes(),
             ["skep", "doctor"] => self.findings(),
             ["skep", "stack", "protection"] => self.protection(),
+            ["skep", "backup-target", "add", name] => self.add_target(name)?,
+            ["skep", "stack", "backup", ref rest @ ..] => self.back_up(rest).await?,
+            ["skep", "stack", "restore", ref rest @ ..] => self.restore(rest).await?,
+            ["skep", "stack", "backups"] => self.backups().await?,
+            ["skep", "stack", "backups", "--rm", point] => self.remove_backup(point).await?,
+            ["job"] => self.job(&self.stack(), Duration::ZERO).await?,
+            ["repositories"] => self.repositories(),
             ["volumes"] => self.volumes(),
             ["env", service] => self.variables(&self.in_stack(service))?,
             ["journal", ref services @ ..] => {
@@ -234,7 +255,7 @@ impl Shell {
                 self.update(service, |update| update.spec.task.containers[0].image = image.into())
             }
             ["skep", "service", "rollback", service] => self.update(service, |update| update.rollback = true),
-            ["skep", "service", "rm", service] => self.remove(&self.in_stack(service)),
+            ["skep", "service", "rm", service] => self.cluster.remove(&self.in_stack(service)),
             ["skep", "route", "rm", address] => self.remove_route(address),
             ["skep", "stack", "files", "reset", _] => {
                 let next = self.cluster.state().index() + 1;
@@ -291,13 +312,6 @@ impl Shell {
                 change(&mut update);
                 services::update(None, &old, update, state)
             })
-        })
-    }
-
-    /// Removes a service by its name or its id.
-    pub fn remove(&self, name: &str) -> Result<(), ControlError> {
-        self.cluster.change(|world| {
-            world.commit(|state, rng| services::remove_for_client(&*services::find(state, name)?, state, rng))
         })
     }
 }

@@ -48,7 +48,15 @@ impl World {
         &mut self,
         admit: impl FnOnce(&State, &mut dyn rand::Rng) -> Result<Group, ControlError>,
     ) -> Result<(), ControlError> {
-        let group = admit(&self.state.at(self.now, self.now), &mut self.rng)?;
+        self.commit_if_any(|state, rng| admit(state, rng).map(Some))
+    }
+
+    /// The same for a function that may find nothing to do.
+    pub fn commit_if_any(
+        &mut self,
+        admit: impl FnOnce(&State, &mut dyn rand::Rng) -> Result<Option<Group>, ControlError>,
+    ) -> Result<(), ControlError> {
+        let Some(group) = admit(&self.state.at(self.now, self.now), &mut self.rng)? else { return Ok(()) };
         match self.propose(vec![group]).remove(0) {
             Outcome::Applied { .. } => Ok(()),
             Outcome::Refused(refusal) => Err(to_control_error(refusal)),
