@@ -126,7 +126,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     services.image_pins.0.set(backend.clone()).ok().context("the daemon has one backend")?;
     let notifying = backend.clone();
     let of_tokens = backend.clone();
-    let docker = docker::router(backend.clone(), host(commit));
+    let docker = docker::router(backend.clone(), host(commit), skep_api::router(backend.clone()));
     let dashboard = dashboard(backend.clone());
     let router = skep_dashboard::api(dashboard.clone())
         .merge(kubernetes::access::router(backend.clone(), config.kubernetes))

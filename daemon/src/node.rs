@@ -262,7 +262,8 @@ impl NodeServices {
 
     /// Serves requests of managers for this node's containers.
     pub fn streams(&self) -> Arc<dyn StreamService> {
-        let router = docker::local_router(self.engine.clone(), env!("CARGO_PKG_VERSION"), Arc::new(now));
+        let own_routes = skep_api::local_router(self.engine.clone());
+        let router = docker::local_router(self.engine.clone(), env!("CARGO_PKG_VERSION"), Arc::new(now), own_routes);
         Arc::new(Http(router))
     }
 }

@@ -1,9 +1,11 @@
 //! Extractors for requests. Each fails with `{"message": …}`, never with plain text.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Request};
+use futures_util::{StreamExt, TryStreamExt};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
 use regex::{RegexSet, RegexSetBuilder};
@@ -11,11 +13,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use skep_backend::engine::TerminalSize;
+use skep_backend::image_transfer::Archive;
 use skep_docker_json::{decode, time, types};
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::{Timestamp, Version};
 
 use super::error::ApiError;
+use super::peer::Peer;
 
 /// Largest JSON body in bytes. Secrets and configs have at most 500 KiB; specs are smaller.
 const JSON_LIMIT: usize = 4 << 20;
@@ -35,7 +39,7 @@ impl<S: Send + Sync> FromRequestParts<S> for ApiVersion {
 }
 
 /// A JSON body, decoded by Go's rules. A missing body equals an empty object.
-pub(crate) struct Json<T>(pub T);
+pub struct Json<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
     type Rejection = ApiError;
@@ -55,7 +59,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
 }
 
 /// Like [`Json`], with any content type.
-pub(crate) struct AnyJson<T>(pub T);
+pub struct AnyJson<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for AnyJson<T> {
     type Rejection = ApiError;
@@ -69,7 +73,7 @@ async fn read_limited(body: Body) -> Result<bytes::Bytes, ApiError> {
     read_up_to(body, JSON_LIMIT).await
 }
 
-pub(crate) async fn read_up_to(body: Body, limit: usize) -> Result<bytes::Bytes, ApiError> {
+pub async fn read_up_to(body: Body, limit: usize) -> Result<bytes::Bytes, ApiError> {
     use http_body_util::{BodyExt, LengthLimitError, Limited};
     match Limited::new(body, limit).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
@@ -78,11 +82,15 @@ pub(crate) async fn read_up_to(body: Body, limit: usize) -> Result<bytes::Bytes,
     }
 }
 
+pub fn body_stream(body: Body) -> Archive {
+    body.into_data_stream().map_err(std::io::Error::other).boxed()
+}
+
 fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     Ok(decode::from_bytes(bytes)?)
 }
 
-pub(crate) struct Query<T>(pub T);
+pub struct Query<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
     type Rejection = ApiError;
@@ -119,7 +127,7 @@ impl ResizeQuery {
 
 /// A boolean of a query: true, except for the words that Docker takes as false.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Flag(pub bool);
+pub struct Flag(pub bool);
 
 impl<'de> Deserialize<'de> for Flag {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -285,6 +293,11 @@ pub(crate) fn object_version(kind: &str, text: Option<&str>) -> Result<Version, 
             "invalid {kind} version '{text}': strconv.ParseUint: parsing \"{text}\": invalid syntax"
         ))
     })
+}
+
+/// The author of the changes that a request makes. `None` when its client is not known.
+pub fn author(request: &Parts) -> Option<Arc<str>> {
+    request.extensions.get::<Peer>().map(|peer| peer.author(&request.headers))
 }
 
 /// The credentials in `X-Registry-Auth`. The CLI sends `{}` when it has none; like dockerd, skep ignores an unreadable

@@ -1,15 +1,17 @@
-//! The Docker Engine API, versions 1.24 to 1.52 (`routes/`), and skep's own routes beside it (`skep/`).
+//! The Docker Engine API, versions 1.24 to 1.52 (`routes/`).
 //!
 //! A request passes the version layer (`api_version.rs`), for containers and exec sessions also the proxy to the node
 //! that has them, then one handler that extracts, parses, calls the backend and converts the result.
+//!
+//! The public modules are what `api/skep` needs to answer in the same form.
 
 mod access;
 mod api_version;
 mod client_socket;
 mod closable;
 mod connection_slots;
-mod error;
-mod extract;
+pub mod error;
+pub mod extract;
 mod list;
 mod listener;
 mod log_lines;
@@ -18,14 +20,13 @@ mod one_host;
 mod peer;
 mod podman;
 mod proxy;
-mod remote;
+pub mod remote;
 mod removed_fields;
 mod request_body;
 mod routes;
 mod serve;
-mod skep;
 mod state;
-mod stream;
+pub mod stream;
 mod sys;
 
 use std::sync::Arc;
@@ -47,8 +48,8 @@ pub use state::Host;
 use state::{App, Local};
 use stream::delivery::{self, Deliveries};
 
-/// All routes of a node's API.
-pub fn router(backend: Backend, host: Host) -> Router {
+/// A node's API: Docker's routes, and `extensions` behind the same version layer.
+pub fn router(backend: Backend, host: Host, extensions: Router) -> Router {
     let local =
         Local { engine: backend.engine.clone(), clock: backend.clock.clone(), stream_tasks: TaskTracker::new() };
     let version = host.version.clone();
@@ -76,15 +77,16 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::secrets::routes())
         .merge(routes::containers::collection_routes())
         .merge(routes::unsupported::routes())
-        .with_state(app.clone())
-        .merge(skep::router(app))
+        .with_state(app)
+        .merge(extensions)
         .merge(builds)
         .merge(proxied);
     api_version::layer(with_not_found(routes), &version)
 }
 
-/// Routes for this node's own containers, exec sessions and builds only. Managers call them on other nodes.
-pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Router {
+/// Routes for this node's own containers, exec sessions and builds only, and `extensions`. Managers call them on other
+/// nodes.
+pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock, extensions: Router) -> Router {
     let local = Local { engine, clock, stream_tasks: TaskTracker::new() };
     let routes =
         routes::exec::routes().layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check));
@@ -92,7 +94,7 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     // A client has its session with the node that it speaks to.
     let routes = routes.merge(routes::build::routes(None));
     let routes = routes.merge(routes::container_list::node_routes()).merge(routes::events::node_routes());
-    let routes = routes.with_state(local.clone()).merge(skep::local_router(local));
+    let routes = routes.with_state(local).merge(extensions);
     api_version::layer(with_not_found(routes), version)
 }
 

@@ -1,5 +1,7 @@
-//! The client of all calls from managers to nodes, which serve [`crate::local_router`]. Paths, headers and bodies must
-//! also suit nodes of the previous release.
+//! The client of all calls from managers to nodes, which serve [`crate::local_router`] with the routes of `api/skep`.
+//! Paths, headers and bodies must also suit nodes of the previous release.
+
+pub mod image_headers;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,8 +43,9 @@ use skep_proto::{ControlError, percent};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::{ReaderStream, StreamReader};
 
+use self::image_headers::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
+use crate::extract::body_stream;
 use crate::log_lines;
-use crate::skep::image_content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
 
 /// Largest answer in bytes. A node among a thousand, with ten thousand tasks, reports less than 2 MB to `skep doctor`.
 const MAX_ANSWER: usize = 16 << 20;
@@ -56,11 +59,7 @@ const READ: usize = 32 << 10;
 type Response = http::Response<Body>;
 
 /// Sends a request on a connection to the engine of `node`, and returns the answer whatever its status.
-pub(crate) async fn send(
-    connection: BoxDuplex,
-    node: NodeId,
-    mut request: Request<Body>,
-) -> Result<Response, RemoteError> {
+pub async fn send(connection: BoxDuplex, node: NodeId, mut request: Request<Body>) -> Result<Response, RemoteError> {
     request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
     let response = skep_io::http::send(connection, request).await;
     Ok(response.map_err(|error| RemoteError::Broken(format!("node {node} broke off: {error}")))?.map(Body::new))
@@ -339,7 +338,7 @@ async fn read<A: DeserializeOwned>(response: Response) -> Result<A, RemoteError>
 }
 
 fn chunks(response: Response) -> Archive {
-    response.into_body().into_data_stream().map_err(io::Error::other).boxed()
+    body_stream(response.into_body())
 }
 
 pub(crate) fn attached(connection: Upgraded, framing: Framing, tty: bool) -> Attached {

@@ -11,8 +11,8 @@ use skep_proto::model::{Clock, ContainerId, NodeId};
 use tokio_util::task::TaskTracker;
 
 use crate::error::ApiError;
+use crate::extract;
 use crate::one_host::refusals::Commands;
-use crate::peer::Peer;
 
 /// Version of this daemon, and its source of container ids.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ impl FromRequestParts<Self> for App {
     type Rejection = !;
     async fn from_request_parts(parts: &mut Parts, state: &Self) -> Result<Self, !> {
         let mut app = state.clone();
-        app.backend.author = parts.extensions.get::<Peer>().map(|peer| peer.author(&parts.headers));
+        app.backend.author = extract::author(parts);
         Ok(app)
     }
 }

@@ -17,7 +17,9 @@ use crate::api_version::split_version;
 use crate::closable::Closer;
 use crate::error::ApiError;
 use crate::peer::Peer;
-use crate::skep::follows::HOOKS;
+
+/// The beginning of the paths that need no token.
+const HOOKS: &str = "/skep/hooks/";
 
 const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
                         docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";

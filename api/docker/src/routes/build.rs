@@ -28,9 +28,9 @@ use tokio_util::sync::CancellationToken;
 use super::build_output::{ClassicClient, Line, lines};
 use super::build_query::{BuildQuery, credentials};
 use super::build_session::{self, Uploads};
-use super::images::transfer::{body_stream, user_agent};
+use super::images::transfer::user_agent;
 use crate::error::ApiError;
-use crate::extract::{Filters, Flag, Query};
+use crate::extract::{Filters, Flag, Query, body_stream};
 use crate::state::Local;
 use crate::stream;
 

@@ -5,22 +5,20 @@ use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use axum::routing::{get, post};
-use futures_util::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 use skep_docker_json::spec::{commit, files};
 use skep_docker_json::types::container::ContainerCreate;
 use skep_docker_json::types::files as json;
-use skep_proto::model::files::{Commit, Extraction, PathStat};
+use skep_proto::model::files::{Commit, Extraction};
 
 use super::images::full_reference;
 use crate::error::ApiError;
-use crate::extract::{AnyJson, Flag, Query};
+use crate::extract::{AnyJson, Flag, Query, body_stream};
 use crate::state::Local;
+use crate::stream::{tar, with_stat};
 
-const STAT: &str = "x-docker-container-path-stat";
-const TAR: HeaderValue = HeaderValue::from_static("application/x-tar");
 const BYTES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 pub(crate) fn routes() -> Router<Local> {
@@ -72,19 +70,6 @@ async fn read(
     Ok(tar(&stat, Body::from_stream(archive)))
 }
 
-pub(crate) fn tar(stat: &PathStat, archive: Body) -> Response {
-    let mut response = with_stat(stat, archive);
-    response.headers_mut().insert(CONTENT_TYPE, TAR);
-    response
-}
-
-fn with_stat(stat: &PathStat, body: Body) -> Response {
-    let mut response = Response::new(body);
-    let value = HeaderValue::from_str(&files::show_stat(stat)).expect("base64 is ASCII");
-    response.headers_mut().insert(STAT, value);
-    response
-}
-
 /// `PUT /containers/{id}/archive` (Engine API, Container, "Extract an archive of files or folders to a directory in a
 /// container").
 async fn write(
@@ -94,7 +79,7 @@ async fn write(
     request: Request,
 ) -> Result<(), ApiError> {
     let options = Extraction { keep_kinds: query.no_overwrite_dir_non_dir.0, to_user: query.copy_uid_gid.0 };
-    let archive = request.into_body().into_data_stream().map(|chunk| chunk.map_err(std::io::Error::other)).boxed();
+    let archive = body_stream(request.into_body());
     Ok(local.engine.write_files(&id, query.path()?, archive, options).await?)
 }
 

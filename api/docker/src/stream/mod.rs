@@ -1,4 +1,4 @@
-//! Answers that are streams: hijacked connections, log frames and JSON lines.
+//! Answers that are streams: hijacked connections, log frames, JSON lines and archives.
 
 pub(crate) mod delivery;
 mod hijack;
@@ -13,11 +13,15 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
 use serde::Serialize;
+use skep_docker_json::spec::files;
 use skep_docker_json::stdcopy::{self, Kind};
+use skep_proto::model::files::PathStat;
 
 pub(crate) use self::hijack::{Content, Hijack};
 use super::extract::ApiVersion;
 
+const STAT: &str = "x-docker-container-path-stat";
+const TAR: HeaderValue = HeaderValue::from_static("application/x-tar");
 const RAW: HeaderValue = HeaderValue::from_static("application/vnd.docker.raw-stream");
 const MULTIPLEXED: HeaderValue = HeaderValue::from_static("application/vnd.docker.multiplexed-stream");
 /// Since this version, framed streams have their own content type, and logs have a content type at all.
@@ -53,7 +57,7 @@ fn incomplete(reason: &dyn std::fmt::Display) -> String {
 }
 
 /// Sends values as JSON lines, each flushed at once.
-pub(crate) fn ndjson<T: Serialize + 'static>(values: BoxStream<'static, T>) -> Response {
+pub fn ndjson<T: Serialize + 'static>(values: BoxStream<'static, T>) -> Response {
     let lines = values.map(|value| {
         serde_json::to_vec(&value).map_err(io::Error::other).map(|mut line| {
             line.extend_from_slice(b"\r\n");
@@ -82,6 +86,20 @@ pub(crate) fn negotiated<T: Serialize + 'static>(request: &http::HeaderMap, valu
 /// Sends the headers at once, and one value when it is ready.
 pub(crate) fn deferred<T: Serialize + Send + 'static>(value: impl Future<Output = T> + Send + 'static) -> Response {
     ndjson(stream::once(value).boxed())
+}
+
+/// Sends an archive, with a header that describes its file or folder.
+pub fn tar(stat: &PathStat, archive: Body) -> Response {
+    let mut response = with_stat(stat, archive);
+    response.headers_mut().insert(CONTENT_TYPE, TAR);
+    response
+}
+
+pub(crate) fn with_stat(stat: &PathStat, body: Body) -> Response {
+    let mut response = Response::new(body);
+    let value = HeaderValue::from_str(&files::show_stat(stat)).expect("base64 is ASCII");
+    response.headers_mut().insert(STAT, value);
+    response
 }
 
 fn json_body(body: Body) -> Response {

@@ -57,7 +57,7 @@ type Structs = BTreeMap<String, ItemStruct>;
 #[test]
 fn the_manual_lists_the_routes_and_fields_that_exist() {
     let mut sources = read(&Path::new(HERE).join("src/routes"));
-    sources.extend(read(&Path::new(HERE).join("src/skep")));
+    sources.extend(read(&Path::new(HERE).join("../skep/src")));
     let others = other_crates();
     sources.extend(others.iter().filter(|(text, _)| !own_paths(text).is_empty()).cloned());
     let types = structs(&read(&Path::new(HERE).join("../docker-json/src/types")));
@@ -86,10 +86,10 @@ fn the_manual_lists_the_routes_and_fields_that_exist() {
     );
 }
 
-/// The sources of the daemon and of the other APIs.
+/// The sources of the daemon and of the APIs other than `api/docker` and `api/skep`.
 fn other_crates() -> Vec<(String, syn::File)> {
     let apis = std::fs::read_dir(Path::new(HERE).join("..")).unwrap().map(|entry| entry.unwrap().path());
-    let mut crates: Vec<_> = apis.filter(|path| !path.ends_with("docker")).collect();
+    let mut crates: Vec<_> = apis.filter(|path| !path.ends_with("docker") && !path.ends_with("skep")).collect();
     crates.sort();
     crates.extend(
         ["../../manager/observe", "../../manager/stacks", "../../daemon"].map(|path| Path::new(HERE).join(path)),

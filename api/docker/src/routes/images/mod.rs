@@ -28,10 +28,10 @@ use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
 use skep_proto::reference::Parts;
 use skep_proto::reference::{familiar, is_builtin, with_default_tag};
 
-use self::transfer::{body_stream, parse_platform, registry_caller};
+use self::transfer::{parse_platform, registry_caller};
 use crate::api_version::page_not_found;
 use crate::error::ApiError;
-use crate::extract::{ApiVersion, Filters, Flag, PruneFilter, Query, has_label, registry_auth};
+use crate::extract::{ApiVersion, Filters, Flag, PruneFilter, Query, body_stream, has_label, registry_auth};
 use crate::state::App;
 use crate::stream;
 

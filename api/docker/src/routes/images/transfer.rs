@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{CreateQuery, full_reference, show_progress};
 use crate::error::ApiError;
-use crate::extract::{Filters, Query, registry_auth};
+use crate::extract::{Filters, Query, body_stream, registry_auth};
 use crate::state::App;
 use crate::stream;
 
@@ -252,10 +252,6 @@ fn import_download(app: App, mut query: CreateQuery, archive: RemoteArchive) -> 
     let work = streams::once(work).filter_map(|()| std::future::ready(None));
     let lines = streams::select(ReceiverStream::new(shown), work);
     stream::ndjson(streams::once(async { begin }).chain(lines).boxed())
-}
-
-pub(crate) fn body_stream(body: Body) -> Archive {
-    body.into_data_stream().map(|chunk| chunk.map_err(std::io::Error::other)).boxed()
 }
 
 #[cfg(test)]

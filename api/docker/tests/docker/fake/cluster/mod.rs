@@ -122,7 +122,7 @@ impl World {
                 response
             }
         });
-        docker::router(backend, host).layer(settled)
+        docker::router(backend.clone(), host, skep_api::router(backend)).layer(settled)
     }
 
     /// Waits until the cluster has so many running tasks.

@@ -78,7 +78,8 @@ impl Swarm for Handle {
 impl EngineStreams for Handle {
     async fn open(&self, node: NodeId) -> Result<BoxDuplex, ControlError> {
         let (_, engine) = self.0.hosts.iter().find(|(own, _)| own.id == node).unwrap();
-        let router = skep_docker::local_router(engine.clone(), "0.1.0", Arc::new(now));
+        let own_routes = skep_api::local_router(engine.clone());
+        let router = skep_docker::local_router(engine.clone(), "0.1.0", Arc::new(now), own_routes);
         let (ours, theirs) = tokio::io::duplex(1 << 14);
         tokio::spawn(skep_docker::serve_connection(theirs, router));
         Ok(Box::new(ours))

@@ -5,12 +5,11 @@ use axum::extract::{Path, State};
 use axum::routing::post;
 use axum::{Json, Router};
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{self, Query};
 use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_stack::{MAX_REQUEST_BYTES, files};
 
-use crate::error::ApiError;
-use crate::extract::{self, Query};
-use crate::routes::images::transfer::body_stream;
 use crate::state::{App, Local};
 
 pub(super) fn routes() -> Router<App> {
@@ -34,7 +33,7 @@ async fn upload(
     Query(query): Query<UploadQuery>,
     body: Body,
 ) -> Result<Json<files::Uploaded>, ApiError> {
-    Ok(Json(files::receive(&app.backend, &name, &query.base, body_stream(body)).await?))
+    Ok(Json(files::receive(&app.backend, &name, &query.base, extract::body_stream(body)).await?))
 }
 
 /// `POST /skep/files/node`: between nodes: compares sent files with a volume of this node.

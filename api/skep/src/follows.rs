@@ -8,17 +8,14 @@ use axum::{Json, Router};
 use futures_util::StreamExt;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{self, Flag, Query};
 use skep_proto::model::follow::Retry;
 use skep_stack::follow::hook::{MAX_BYTES, Verifier};
 use skep_stack::follow::{self, FollowRequest, Followed, Following};
 use skep_stack::settings::{self, Settings, SettingsChange};
 
-use crate::error::ApiError;
-use crate::extract::{self, Flag, Query};
 use crate::state::App;
-
-/// The beginning of the paths that need no token.
-pub(crate) const HOOKS: &str = "/skep/hooks/";
 
 pub(super) fn routes() -> Router<App> {
     Router::new()

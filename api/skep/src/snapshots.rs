@@ -5,10 +5,10 @@ use axum::extract::{Path, State};
 use axum::routing::{delete, get, post};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{Json, Query};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall, SnapshotList, SnapshotRequest};
 
-use crate::error::ApiError;
-use crate::extract::{Json, Query};
 use crate::state::{App, Local};
 
 pub(super) fn routes() -> Router<App> {

@@ -6,10 +6,10 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use http::StatusCode;
+use skep_docker::error::ApiError;
+use skep_docker::extract;
 use skep_stack::previews::{self, Listing, SettingsChange};
 
-use crate::error::ApiError;
-use crate::extract;
 use crate::state::App;
 
 /// How long a request waits for a removal. Containers get ten seconds to stop, unless their file says otherwise.

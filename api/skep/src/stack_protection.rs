@@ -7,13 +7,13 @@ use axum::{Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
 use skep_core::exposure::Exposure;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{AnyJson, Query};
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::stack::points::Work;
 use skep_proto::model::stack::policy::Policy;
 use skep_stack::protection;
 
-use crate::error::ApiError;
-use crate::extract::{AnyJson, Query};
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {

@@ -5,11 +5,11 @@ use axum::extract::Path;
 use axum::routing::get;
 use axum::{Json, Router};
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{self, Flag, Query};
 use skep_stack::Stacks;
 use skep_stack::removal::{RemovalAnswer, RemovalPlan, RemovalRequest, StackRemoval};
 
-use crate::error::ApiError;
-use crate::extract::{self, Flag, Query};
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {

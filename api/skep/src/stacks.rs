@@ -9,6 +9,8 @@ use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{self, Flag, Query};
 use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::stack::release::Release;
 use skep_stack::release::ReleaseStatus;
@@ -19,8 +21,6 @@ use skep_stack::{
     StackContext, StackLimit, Stacks,
 };
 
-use crate::error::ApiError;
-use crate::extract::{self, Flag, Query};
 use crate::state::App;
 
 /// How long a request for progress waits for the end of the apply.

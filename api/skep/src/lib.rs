@@ -1,15 +1,15 @@
 //! skep's own routes, below `/skep/`, one file per subject.
 //!
-//! These routers have no middleware and no fallback. [`crate::router`] and [`crate::local_router`] merge them with
-//! Docker's routes, so both kinds get the same version prefixes, headers and answer to unknown paths. `access` decides
-//! which of them a viewer or a limited token may use.
+//! These routers have no middleware and no fallback. The daemon passes them to [`skep_docker::router`] and
+//! [`skep_docker::local_router`], so they get the same version prefixes, headers and answer to unknown paths as Docker's
+//! routes. `api/docker/src/access.rs` decides which of them a viewer or a limited token may use.
 
 mod backups;
 mod doctor;
-pub(crate) mod follows;
+mod follows;
 mod gateway;
 mod history;
-pub(crate) mod image_content;
+mod image_content;
 mod images;
 mod logins;
 mod old_client;
@@ -22,15 +22,20 @@ mod stack_files;
 mod stack_protection;
 mod stack_storage;
 mod stacks;
+mod state;
 mod volume_copies;
 
+use std::sync::Arc;
+
 use axum::Router;
+use skep_backend::Engine;
+use skep_operations::Backend;
 
 use crate::state::{App, Local};
 
 /// The routes that clients reach.
-pub(crate) fn router(app: App) -> Router {
-    let of_node: Router = shared_node_routes().with_state(app.local.clone());
+pub fn router(backend: Backend) -> Router {
+    let of_node: Router = shared_node_routes().with_state(Local { engine: backend.engine.clone() });
     Router::new()
         .merge(backups::routes())
         .merge(doctor::routes())
@@ -49,17 +54,17 @@ pub(crate) fn router(app: App) -> Router {
         .merge(stack_storage::routes())
         .merge(stacks::routes())
         .merge(volume_copies::routes())
-        .with_state(app)
+        .with_state(App { backend })
         .merge(of_node)
 }
 
 /// The routes that managers call on a node.
-pub(crate) fn local_router(local: Local) -> Router {
+pub fn local_router(engine: Arc<dyn Engine>) -> Router {
     shared_node_routes()
         .merge(history::node_routes())
         .merge(image_content::node_routes())
         .merge(stack_files::node_routes())
-        .with_state(local)
+        .with_state(Local { engine })
 }
 
 /// The routes between nodes that a node also serves to its own clients.

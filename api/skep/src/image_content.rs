@@ -8,19 +8,12 @@ use axum::routing::{get, post};
 use http::HeaderValue;
 use serde::Deserialize;
 use skep_backend::image_transfer::SharedManifest;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{Json, Query};
+use skep_docker::remote::image_headers::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
 use skep_proto::model::image_transfer::FetchImage;
 
-use crate::error::ApiError;
-use crate::extract::{Json, Query};
 use crate::state::Local;
-
-/// Headers of an answer about an image: the fields of [`skep_control::remote::NodeImage`] and [`SharedManifest`].
-pub(crate) const ADDRESS: &str = "x-skep-images-at";
-pub(crate) const IS_PULLING: &str = "x-skep-pulling";
-pub(crate) const INDEX: &str = "x-skep-index";
-pub(crate) const TAGGED_AT: &str = "x-skep-tagged-at";
-pub(crate) const IS_LOCAL: &str = "x-skep-is-local";
-pub(crate) const PLATFORM: &str = "x-skep-platform";
 
 pub(super) fn node_routes() -> Router<Local> {
     Router::new()

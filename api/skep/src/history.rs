@@ -12,16 +12,16 @@ use axum::{Extension, Json, Router};
 use futures_util::StreamExt;
 use serde::Deserialize;
 use skep_backend::events::ChangeQuery;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{AnyJson, Flag, Query};
+use skep_docker::stream::ndjson;
 use skep_docker_json::time::parse_time;
 use skep_observe::changes::Changes;
 use skep_proto::model::Timestamp;
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch, MissingNode, Origin};
 use skep_stack::StackLimit;
 
-use crate::error::ApiError;
-use crate::extract::{AnyJson, Flag, Query};
 use crate::state::{App, Local};
-use crate::stream::ndjson;
 
 pub(super) fn routes() -> Router<App> {
     Router::new()

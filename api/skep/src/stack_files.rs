@@ -5,20 +5,18 @@ use axum::extract::{FromRequestParts, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use futures_util::{StreamExt, TryStreamExt};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
 use skep_backend::engine::FileAnswer;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{Flag, Query, body_stream};
+use skep_docker::{remote, stream};
 use skep_proto::model::stack::files::{FileOperation, IN_USE_HEADER};
 use skep_proto::percent;
 use skep_stack::StackLimit;
 use skep_stack::inventory::{self, FileName};
 
-use crate::error::ApiError;
-use crate::extract::{Flag, Query};
-use crate::remote;
-use crate::routes::container_files;
 use crate::state::{App, Local};
 
 pub(super) fn routes() -> Router<App> {
@@ -103,10 +101,10 @@ struct NodeQuery {
 /// `POST /skep/stack-files/node`: between nodes: reads or changes files in a stack's storage.
 async fn on_node(State(local): State<Local>, Query(query): Query<NodeQuery>, body: Body) -> Result<Response, ApiError> {
     let call = serde_json::from_str(&query.call).map_err(|error| ApiError::bad_request(error.to_string()))?;
-    Ok(match local.engine.storage_files(call, body.into_data_stream().map_err(std::io::Error::other).boxed()).await? {
+    Ok(match local.engine.storage_files(call, body_stream(body)).await? {
         FileAnswer::Entries(entries) => Json(entries).into_response(),
         FileAnswer::Archive(stat, archive, is_in_use) => {
-            let mut response = container_files::tar(&stat, Body::from_stream(archive));
+            let mut response = stream::tar(&stat, Body::from_stream(archive));
             if is_in_use {
                 response.headers_mut().insert(IN_USE_HEADER, HeaderValue::from_static("true"));
             }

@@ -7,13 +7,13 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use serde::Deserialize;
 use skep_backend::EngineError;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{AnyJson, Query};
 use skep_proto::model::cgroup::ContainerUpdate;
 use skep_proto::model::engine::ContainerRestart;
 use skep_proto::model::survey::StorageOrder;
 use skep_stack::{StackLimit, inventory};
 
-use crate::error::ApiError;
-use crate::extract::{AnyJson, Query};
 use crate::state::{App, Local};
 
 pub(super) fn routes() -> Router<App> {

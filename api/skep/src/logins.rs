@@ -4,12 +4,12 @@ use axum::routing::get;
 use axum::{Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{self, Query};
 use skep_operations::logins;
 use skep_proto::model::registry_auth::Login;
 use skep_stack::is_stack_name;
 
-use crate::error::ApiError;
-use crate::extract::{self, Query};
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {

@@ -5,11 +5,11 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{Json, Query};
 use skep_proto::model::certificate::Renewal;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 
-use crate::error::ApiError;
-use crate::extract::{Json, Query};
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {

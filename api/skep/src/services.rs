@@ -4,8 +4,8 @@ use axum::Router;
 use axum::extract::Path;
 use axum::routing::post;
 use http::StatusCode;
+use skep_docker::error::ApiError;
 
-use crate::error::ApiError;
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {

@@ -7,14 +7,14 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use http::StatusCode;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{AnyJson, Json};
 use skep_proto::model::Labels;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::{MoveProgress, MoveRequest, MoveRoute};
 use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
-use crate::error::ApiError;
-use crate::extract::{AnyJson, Json};
 use crate::state::{App, Local};
 
 pub(super) fn routes() -> Router<App> {

@@ -5,13 +5,13 @@ use axum::extract::Path;
 use axum::routing::{delete, get, post};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{Flag, Json, Query};
 use skep_proto::ControlError;
 use skep_proto::model::backup::{
     BackupList, BackupRequest, BackupTarget, NewTarget, SavedBackup, StateBackupRequest, TargetPassword, TargetSummary,
 };
 
-use crate::error::ApiError;
-use crate::extract::{Flag, Json, Query};
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {

@@ -5,9 +5,8 @@
 
 use http::HeaderMap;
 use http::header::HOST;
+use skep_docker::error::ApiError;
 use skep_proto::model::stack::wanted::Wanted;
-
-use crate::error::ApiError;
 
 const ADVICE: &str = "this `skep` is of a release before 0.6.0, which does not work with this cluster; nothing was \
                       changed: upgrade it to the release of the cluster (docs/operate/upgrade.md)";

@@ -8,13 +8,13 @@ use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use serde::Deserialize;
+use skep_docker::error::ApiError;
+use skep_docker::extract::{AnyJson, Query};
 use skep_observe::overview::Audience;
 use skep_proto::model::doctor::{Diagnosis, Question, Report};
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::storage::StorageReport;
 
-use crate::error::ApiError;
-use crate::extract::{AnyJson, Query};
 use crate::state::{App, Local};
 
 pub(super) fn routes() -> Router<App> {

@@ -10,11 +10,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::StreamExt;
 use http::header::CONTENT_TYPE;
+use skep_docker::error::ApiError;
+use skep_docker::extract::Json;
 use skep_docker_json::types::extensions::Deliver;
 use skep_proto::model::storage::ClusterImages;
 
-use crate::error::ApiError;
-use crate::extract::Json;
 use crate::state::App;
 
 pub(super) fn routes() -> Router<App> {
