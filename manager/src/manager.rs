@@ -33,7 +33,7 @@ use crate::ca::store_adapter::{StoreCa, StoreRoles, refuse_removed};
 use crate::clock::Clocks;
 use crate::control::{AttachmentService, Control, FloatingService, ImageService, Parts, VolumeService};
 use crate::dispatcher::grpc::{RelayService, SessionService, StreamService};
-use crate::dispatcher::{self, Dispatcher, Leadership, Links, Relay, StoreAdapter, Streams};
+use crate::dispatcher::{self, Dispatcher, Leadership, Links, Relay, Streams};
 use crate::leases::Grants;
 use crate::lock::Lock;
 use crate::membership::{Membership, MembershipService};
@@ -202,10 +202,15 @@ impl Manager {
 
         let (leadership_tx, leadership) = watch::channel(Leadership::Following { leader: None });
         parts.spawn(erase(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone())));
-        let cluster_store = Arc::new(StoreAdapter::new(Arc::clone(&store), Arc::clone(&proposer)));
         let others = Arc::new(Links::new(connector.clone(), ways.tunnel));
-        let dispatcher =
-            Dispatcher::new(cluster_store, leadership, Arc::clone(&others) as Arc<_>, timing, clocks.clone());
+        let dispatcher = Dispatcher::new(
+            Arc::clone(&store),
+            Arc::clone(&proposer),
+            leadership,
+            Arc::clone(&others) as Arc<_>,
+            timing,
+            clocks.clone(),
+        );
         let dispatcher = Arc::new(dispatcher);
         let relay = Arc::new(Relay::new(Arc::clone(&dispatcher), others));
         let (_, own_address) = watch::channel(config.advertise);

@@ -18,19 +18,17 @@
 //! A change only names a key; its value is read from the latest directory. Heartbeats and vitals stay in memory and never
 //! enter Raft.
 
+mod changes;
 mod directory;
-#[cfg(test)]
-pub(crate) mod fake;
 pub mod grpc;
 pub mod leadership;
 mod nodes;
+mod recorder;
 mod router;
 mod serving;
 mod session;
 mod sharing;
 pub mod status;
-pub mod store_adapter;
-pub mod store_api;
 pub mod streams;
 #[cfg(test)]
 mod tests;
@@ -42,10 +40,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use skep_core::autoscale::Reports;
-
-use crate::clock::Clocks;
 use futures_util::future::join_all;
+use skep_core::assignments::TaskFacts;
+use skep_core::autoscale::Reports;
 use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::model::session::{ManagerMessage, OpenStream, TaskVitals};
@@ -63,12 +60,14 @@ pub use serving::NoSession;
 pub use session::transport::{Inbound, Outbound, Transport, TransportError};
 pub use sharing::facts::Report;
 pub use sharing::links::{Links, Managers};
-pub use store_adapter::StoreAdapter;
-pub use store_api::{ClusterStore, ClusterView};
 pub use streams::{Relay, StreamError, Streams};
 
+use recorder::Recorder;
 use serving::Serving;
 use session::{AgentSession, log_end};
+
+use crate::clock::Clocks;
+use crate::store::{Propose, Store};
 
 /// Periods and time limits of the dispatcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +123,8 @@ impl Timing {
 
 /// The dispatcher of one manager.
 pub struct Dispatcher {
-    store: Arc<dyn ClusterStore>,
+    store: Arc<Store>,
+    recorder: Recorder,
     leadership: watch::Receiver<Leadership>,
     timing: Timing,
     managers: Arc<dyn Managers>,
@@ -147,7 +147,8 @@ enum Whose {
 impl Dispatcher {
     /// Session numbers start at the milliseconds of the time of day, so that they differ from those before a restart.
     pub fn new(
-        store: Arc<dyn ClusterStore>,
+        store: Arc<Store>,
+        proposer: Arc<dyn Propose>,
         leadership: watch::Receiver<Leadership>,
         managers: Arc<dyn Managers>,
         timing: Timing,
@@ -155,6 +156,7 @@ impl Dispatcher {
     ) -> Self {
         let next_session = AtomicU64::new((clocks.wall)().0);
         Self {
+            recorder: Recorder::new(Arc::clone(&store), proposer),
             store,
             leadership,
             timing,
@@ -172,7 +174,7 @@ impl Dispatcher {
     /// their agents are sent the leader's address.
     pub async fn run(&self, stop: CancellationToken) {
         while stop.run_until_cancelled(self.wait_until_needed()).await == Some(true) {
-            let (view, changes) = self.store.watch();
+            let (view, changes) = self.store.view_and_watch();
             let serving = Arc::new(Serving::new(self, view));
             self.serving.send_replace(Some(Arc::clone(&serving)));
             tracing::info!("serving sessions");
@@ -262,7 +264,7 @@ impl Dispatcher {
 
     /// Vitals of a task whose node has a session here.
     pub fn vitals(&self, task: TaskId) -> Option<TaskVitals> {
-        self.vitals_on(self.store.view().task(task)?.node?, task)
+        self.vitals_on(TaskFacts::find(&self.store.view(), task)?.node?, task)
     }
 
     fn vitals_on(&self, node: NodeId, task: TaskId) -> Option<TaskVitals> {

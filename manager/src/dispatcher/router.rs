@@ -7,8 +7,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_core::assignments::TaskFacts;
 use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
 
+use super::changes::{Changes, Touched};
 use super::directory::{Directory, Key, Update};
 use super::nodes::keys::{self, Keys};
 use super::nodes::liveness::shortest_heartbeat;
@@ -19,7 +21,7 @@ use super::session::dirty::{Backlog, Delay, DirtyCell, DirtyKeys};
 use super::session::subscriptions::SubscriptionChanges;
 use super::sharing::facts::{Difference, Fact, Facts};
 use super::sharing::others::Others;
-use super::store_api::{Changes, ClusterView, Touched};
+use crate::store::State;
 
 /// A node, and the number of its session.
 pub type SessionId = (NodeId, u64);
@@ -46,8 +48,8 @@ pub struct SessionStep {
 
 impl ChangeRouter {
     pub fn new(directory: Directory, update: Update) -> Self {
-        let nodes = directory.view.nodes();
-        let routing = Routing::new(nodes.iter().filter(|node| node.state == NodeState::Ready).map(|n| n.id).collect());
+        let nodes = directory.view.nodes().values();
+        let routing = Routing::new(nodes.filter(|node| node.state == NodeState::Ready).map(|n| n.id).collect());
         let mut router = Self {
             directory: Arc::new(directory),
             cells: HashMap::new(),
@@ -135,7 +137,7 @@ impl ChangeRouter {
             if self.others.has_routes(node) {
                 let released = self.routing.learn(node);
                 self.wake(released);
-            } else if self.directory.view.node(node).is_some_and(|node| node.state == NodeState::Ready) {
+            } else if self.directory.view.nodes().get(node).is_some_and(|node| node.state == NodeState::Ready) {
                 self.routing.miss(node);
             }
         }
@@ -148,7 +150,7 @@ impl ChangeRouter {
 
     /// Whether a node of any manager may route to the task. If so, its position is marked when the last one has stopped.
     pub fn wait(&mut self, task: TaskId, node: NodeId, handle: u32) -> bool {
-        let index = self.directory.view.task_index(handle);
+        let index = self.directory.view.row_at(handle).map_or(0, |row| row.version);
         self.routing.wait(task, node, handle) || self.others.wait(task, index, (node, handle))
     }
 
@@ -178,11 +180,11 @@ impl ChangeRouter {
         match changes {
             Changes::All => self.mark_all(Delay::Urgent, |dirty| dirty.all = true),
             Changes::Some(touched) => {
-                self.mark_tasks(&*before.view, touched);
+                self.mark_tasks(&before.view, touched);
                 self.mark_objects(touched, &update);
             }
         }
-        if shortest_heartbeat(before.view.node_count()) != shortest_heartbeat(self.directory.view.node_count()) {
+        if shortest_heartbeat(before.view.nodes().len()) != shortest_heartbeat(self.directory.view.nodes().len()) {
             self.mark_all(Delay::Urgent, |dirty| dirty.cluster = true);
         }
         for (owner, withdrawn) in update.endpoints {
@@ -192,11 +194,11 @@ impl ChangeRouter {
         update.next_keys.into_iter().for_each(|(subject, next)| self.announce(subject, next));
     }
 
-    fn mark_tasks(&self, before: &dyn ClusterView, touched: &Touched) {
+    fn mark_tasks(&self, before: &State, touched: &Touched) {
         for task in &touched.tasks {
             self.wake(task.old_node.filter(|node| task.new_node != Some(*node)).map(|node| (node, task.handle)));
             let Some(cell) = task.new_node.and_then(|node| self.cells.get(&node)) else { continue };
-            let versions = before.task_at(task.handle).zip(self.directory.view.task_at(task.handle));
+            let versions = TaskFacts::at(before, task.handle).zip(TaskFacts::at(&self.directory.view, task.handle));
             let is_echo = versions.is_some_and(|(old, new)| derive::is_echo(&old, &new));
             cell.mark(if is_echo { Delay::among(1) } else { Delay::Orders }, |dirty| dirty.own.extend([task.handle]));
         }
@@ -218,7 +220,7 @@ impl ChangeRouter {
         for &id in &touched.networks {
             self.mark_topic(Topic::Network(id), false, |dirty| dirty.networks.extend([id]));
             // A removed network may have been the routing mesh.
-            if view.network(id).is_none_or(|network| network.spec.ingress) {
+            if view.networks().get(id).is_none_or(|network| network.spec.ingress) {
                 common_networks.push(id);
             }
         }
@@ -254,10 +256,10 @@ impl ChangeRouter {
         let Some(key) = next else { return self.keys.end(subject) };
         let Directory { view, peers, .. } = &*self.directory;
         let is_anchor = peers.anchors.contains_key(&subject);
-        let nodes = view.nodes().into_iter().map(|node| node.id);
+        let nodes = view.nodes().values().map(|node| node.id);
         let mut missing: BTreeSet<NodeId> =
             nodes.filter(|id| is_anchor || self.routing.progress(*id).is_none()).collect();
-        let topics = view.tasks_on_node(subject).into_iter().map(|task| Topic::Endpoints(task.service));
+        let topics = TaskFacts::on_node(view, subject).into_iter().map(|task| Topic::Endpoints(task.service));
         missing.extend(topics.chain([Topic::Nodes]).flat_map(|topic| self.routing.subscribers(topic)));
         let delay = Delay::among(missing.len());
         missing.iter().filter_map(|node| self.cells.get(node)).for_each(|cell| cell.mark(delay, |_| ()));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skep_core::assignments::TaskFacts;
 use skep_proto::model::session::{ManagerPeer, OpenStream, TaskVitals};
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
@@ -14,20 +15,22 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::changes::{Changes, Touched, TouchedTask};
 use super::directory::{Directory, Key};
 use super::nodes::liveness;
 use super::nodes::readiness::Unready;
 use super::nodes::troubles::Troubles;
+use super::recorder::Recorder;
 use super::router::ChangeRouter;
 use super::session::dirty::DirtyCell;
 use super::session::turns::Turns;
 use super::sharing::Sharing;
 use super::sharing::facts::Fact;
-use super::status::{BATCH, COLLECT_TIME, StatusQueue};
-use super::store_api::{Changes, ClusterStore, ClusterView, ClusterWatch, StatusUpdate, Touched, TouchedTask};
+use super::status::{BATCH, COLLECT_TIME, StatusQueue, StatusUpdate};
 use super::watchdog::Watchdog;
 use super::{Dispatcher, Managers, Timing, chain};
 use crate::clock::Clocks;
+use crate::store::{State, Store, Watch};
 
 /// Checks, within the longest wait, whether a node's next WireGuard key is known to the others.
 const KEY_CHECKS: u32 = 100;
@@ -38,7 +41,8 @@ const CONTEST_POLL: Duration = Duration::from_millis(100);
 const COPY_MEMORY: Duration = Duration::from_secs(60);
 
 pub struct Serving {
-    pub(super) store: Arc<dyn ClusterStore>,
+    pub(super) store: Arc<Store>,
+    pub(super) recorder: Recorder,
     pub(super) timing: Timing,
     clocks: Clocks,
     /// Cancelled when this manager stops serving; it ends all sessions.
@@ -114,10 +118,11 @@ pub(super) struct Registered {
 }
 
 impl Serving {
-    pub(super) fn new(dispatcher: &Dispatcher, view: Arc<dyn ClusterView>) -> Self {
+    pub(super) fn new(dispatcher: &Dispatcher, view: Arc<State>) -> Self {
         let (directory, update) = Directory::new(Arc::clone(&view), FULL_MESH, &Unready::default());
         let serving = Self {
             store: Arc::clone(&dispatcher.store),
+            recorder: dispatcher.recorder.clone(),
             timing: dispatcher.timing,
             clocks: dispatcher.clocks.clone(),
             over: CancellationToken::new(),
@@ -143,7 +148,7 @@ impl Serving {
     }
 
     /// Runs the work that all sessions share. It never ends. `changes` are those after the view of [`Self::new`].
-    pub(super) async fn run(&self, changes: Box<dyn ClusterWatch>) {
+    pub(super) async fn run(&self, changes: Watch) {
         tokio::join!(
             self.route(changes),
             self.follow_partners(),
@@ -249,7 +254,7 @@ impl Serving {
     pub(super) fn heartbeat(&self) -> Duration {
         let view = self.store.view();
         let configured = view.cluster().map_or(self.timing.heartbeat, |cluster| cluster.spec.heartbeat_period);
-        configured.max(liveness::shortest_heartbeat(view.node_count()))
+        configured.max(liveness::shortest_heartbeat(view.nodes().len()))
     }
 
     /// Records the heartbeat period that the node is sent. Until its next heartbeat the longer of the two periods
@@ -275,7 +280,7 @@ impl Serving {
     }
 
     /// Records whether a task of a node with a session here accepts new connections.
-    pub(super) fn set_ready(&self, view: &dyn ClusterView, node: NodeId, task: TaskId, ready: bool) {
+    pub(super) fn set_ready(&self, view: &State, node: NodeId, task: TaskId, ready: bool) {
         let fact = Fact::Unready(node, task);
         if ready {
             self.router.lock().facts.remove(fact);
@@ -286,11 +291,11 @@ impl Serving {
     }
 
     /// Records what `manager` knows of a task, and informs the nodes that route to it when that changed.
-    pub(super) fn set_unready(&self, view: &dyn ClusterView, task: TaskId, manager: NodeId, unready: bool) {
+    pub(super) fn set_unready(&self, view: &State, task: TaskId, manager: NodeId, unready: bool) {
         if !self.unready.set(task, manager, unready) {
             return;
         }
-        let Some(task) = view.task(task) else { return };
+        let Some(task) = TaskFacts::find(view, task) else { return };
         let touched = TouchedTask { handle: task.handle, service: task.service, old_node: None, new_node: task.node };
         self.probed.lock().push(touched);
         self.probed_changed.notify_one();
@@ -298,7 +303,7 @@ impl Serving {
 
     pub(super) fn drop_vitals(&self, node: NodeId, session: u64, gone: &[TaskId]) {
         let view = self.store.view();
-        gone.iter().for_each(|task| self.set_ready(&*view, node, *task, true));
+        gone.iter().for_each(|task| self.set_ready(&view, node, *task, true));
         if let Some(session) = self.sessions.lock().get_mut(&node).filter(|s| s.id == session) {
             gone.iter().for_each(|task| {
                 session.vitals.remove(task);
@@ -322,21 +327,26 @@ impl Serving {
     }
 
     /// Publishes a directory for each change.
-    async fn route(&self, mut watch: Box<dyn ClusterWatch>) {
+    async fn route(&self, mut watch: Watch) {
         let mut directory = Directory::clone(&self.router.lock().directory());
         loop {
             let (view, changes) = tokio::select! {
-                Some(next) = watch.next() => next,
+                Some((view, changes)) = watch.next() => {
+                    let changes = Changes::new(&view, &changes);
+                    (view, changes)
+                }
                 () = self.probed_changed.notified() => {
                     let tasks = std::mem::take(&mut *self.probed.lock());
                     (Arc::clone(&directory.view), Changes::Some(Touched { tasks, ..Touched::default() }))
                 }
             };
             let nodes = match &changes {
-                Changes::All => directory.view.nodes().iter().chain(&view.nodes()).map(|node| node.id).collect(),
+                Changes::All => {
+                    directory.view.nodes().values().chain(view.nodes().values()).map(|node| node.id).collect()
+                }
                 Changes::Some(touched) => touched.nodes.clone(),
             };
-            nodes.into_iter().for_each(|node| self.follow_state(node, &*directory.view, &*view));
+            nodes.into_iter().for_each(|node| self.follow_state(node, &directory.view, &view));
             let update = directory.update(view, &changes, &self.unready);
             self.router.lock().publish(directory.clone(), &changes, update);
             self.published.send_replace(directory.view.index());
@@ -344,8 +354,8 @@ impl Serving {
         }
     }
 
-    fn follow_state(&self, node: NodeId, before: &dyn ClusterView, now: &dyn ClusterView) {
-        match [before, now].map(|view| view.node(node).map(|node| node.state)) {
+    fn follow_state(&self, node: NodeId, before: &State, now: &State) {
+        match [before, now].map(|view| view.nodes().get(node).map(|node| node.state)) {
             [_, None] => {
                 self.dismiss(node);
                 self.troubles.lock().forget(node);
@@ -363,7 +373,7 @@ impl Serving {
     }
 
     /// The node has applied a set from another manager.
-    pub(super) fn hand_over(&self, view: &dyn ClusterView, node: NodeId) {
+    pub(super) fn hand_over(&self, view: &State, node: NodeId) {
         self.dismiss(node);
         let unready = {
             let mut router = self.router.lock();
@@ -423,7 +433,7 @@ impl Serving {
             let mut batch = self.queue.lock().take(last);
             // A node sends its statuses to its new manager again, and a retry here would overwrite newer ones.
             batch.retain(|update| !self.has_moved(update.node));
-            if let Err(error) = self.store.record_statuses(batch.clone()).await {
+            if let Err(error) = self.recorder.record_statuses(batch.clone()).await {
                 tracing::warn!(statuses = batch.len(), error = %chain(&error), "statuses not recorded");
                 self.queue.lock().put_back(batch);
                 sleep(self.timing.retry).await;

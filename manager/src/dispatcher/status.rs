@@ -5,13 +5,15 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::net::IpAddr;
 use std::time::Duration;
 
+use skep_core::assignments::TaskFacts;
 use skep_proto::model::session::StatusReport;
-use skep_proto::model::{NodeId, TaskId, TaskState};
+use skep_proto::model::{NodeId, TaskId, TaskState, TaskStatus};
 use tokio::time::Instant;
 
-use super::store_api::{ClusterView, StatusUpdate};
+use crate::store::State;
 
 /// How long a transient state is held back.
 pub const TRANSIENT_DELAY: Duration = Duration::from_secs(1);
@@ -19,6 +21,17 @@ pub const TRANSIENT_DELAY: Duration = Duration::from_secs(1);
 pub const BATCH: usize = 500;
 /// Time between two proposals, in which statuses are collected. The first status after a pause is proposed at once.
 pub const COLLECT_TIME: Duration = Duration::from_millis(10);
+
+/// A reported status that is to be recorded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StatusUpdate {
+    pub task: TaskId,
+    /// The node that reported it; the store checks again that the task is assigned to it.
+    pub node: NodeId,
+    pub status: TaskStatus,
+    /// Address of the task's link to its node, which the routing mesh connects to. `None` keeps the recorded one.
+    pub mesh: Option<IpAddr>,
+}
 
 /// Why a reported status is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,8 +48,8 @@ pub enum Ignored {
 ///
 /// # Errors
 /// [`Ignored`] when it is not.
-pub fn accept(view: &dyn ClusterView, node: NodeId, report: &StatusReport) -> Result<StatusUpdate, Ignored> {
-    let task = view.task(report.task).filter(|task| task.node == Some(node)).ok_or(Ignored::NotItsTask)?;
+pub fn accept(view: &State, node: NodeId, report: &StatusReport) -> Result<StatusUpdate, Ignored> {
+    let task = TaskFacts::find(view, report.task).filter(|task| task.node == Some(node)).ok_or(Ignored::NotItsTask)?;
     let state = report.status.state;
     if !(TaskState::Accepted..=TaskState::Rejected).contains(&state) {
         return Err(Ignored::NotItsState);
@@ -47,7 +60,7 @@ pub fn accept(view: &dyn ClusterView, node: NodeId, report: &StatusReport) -> Re
     let is_new = || {
         mesh.or(task.mesh) != task.mesh
             || report.status.pod.is_some()
-            || (reason.is_some() && *reason != view.task_reason(task.id))
+            || (reason.is_some() && *reason != view.reason(task.handle))
     };
     if state < task.state || task.state.is_terminal() || (state == task.state && !is_new()) {
         return Err(Ignored::Outdated);

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use skep_core::assignments::TaskFacts;
+use skep_core::gateway::orders;
 use skep_proto::model::traffic::Usage;
 use skep_proto::model::{NodeId, NodeState, route};
 
 use super::serving::Serving;
 use super::sharing::MAX_USAGE;
+use crate::store::State;
 
 const PRUNING: Duration = Duration::from_secs(30);
 
@@ -28,16 +31,16 @@ impl Serving {
         }
         let view = self.store.view();
         let now = self.now();
-        let has_gateway = view.gateway_of(node).is_some();
+        let has_gateway = runs_gateway(&view, node);
         let mut measurements = self.reports.measurements();
-        for route in usage.routes.iter().filter(|route| has_gateway && view.service(route.service).is_some()) {
+        for route in usage.routes.iter().filter(|route| has_gateway && view.services().get(route.service).is_some()) {
             if measurements.add_route(node, route, now) {
                 self.reports.wakes.wake(route.service);
             }
         }
         for used in &usage.tasks {
             if let Some(service) =
-                view.task(used.task).filter(|task| task.node == Some(node)).and_then(|task| task.service)
+                TaskFacts::find(&view, used.task).filter(|task| task.node == Some(node)).and_then(|task| task.service)
             {
                 measurements.add_task(service, *used, now);
             }
@@ -48,9 +51,9 @@ impl Serving {
         loop {
             tokio::time::sleep(PRUNING).await;
             let view = self.store.view();
-            self.reports
-                .measurements()
-                .prune(self.now(), |id| Some(view.service(id)?.routes().iter().map(route::Route::address).collect()));
+            self.reports.measurements().prune(self.now(), |id| {
+                Some(view.services().get(id)?.routes().iter().map(route::Route::address).collect())
+            });
         }
     }
 
@@ -61,8 +64,12 @@ impl Serving {
         let lacks = |node: NodeId| {
             router.routing.progress(node).unwrap_or_default().index < index
                 && !router.others.has_routes(node)
-                && view.gateway_of(node).is_some()
+                && runs_gateway(&view, node)
         };
-        !view.nodes().iter().any(|node| node.state == NodeState::Ready && lacks(node.id))
+        !view.nodes().values().any(|node| node.state == NodeState::Ready && lacks(node.id))
     }
+}
+
+fn runs_gateway(view: &State, node: NodeId) -> bool {
+    view.nodes().get(node).is_some_and(|node| orders::settings(view, node).is_some())
 }

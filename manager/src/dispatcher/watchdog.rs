@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::chain;
 use super::nodes::silence::{Census, Silence, Verdict};
+use super::recorder::NodeChange;
 use super::serving::{Serving, sleep_until_or_never};
 use super::sharing::LOSS_NOTICED;
-use super::store_api::NodeChange;
 use crate::rpc::tunnel::{PROBE, Reach};
 
 /// Message of a node that missed its heartbeats (Docker's text).
@@ -66,14 +66,14 @@ impl Serving {
         let mut expected = Vec::new();
         let view = self.store.view();
         let patience = if view.awaits_nodes() { AFTER_RESTORE } else { timeout / 2 };
-        for node in view.nodes() {
+        for node in view.nodes().values() {
             // One without a name has just joined.
             let was_silent = node.state == NodeState::Unknown && !node.description.hostname.is_empty();
-            if is_alive(&node) && is_outdated(&node.description.engine_version) {
+            if is_alive(node) && is_outdated(&node.description.engine_version) {
                 silence.deadlines.set(node.id, now + AFTER_UPGRADE);
             } else if was_silent || node.host_answers() {
                 silence.deadlines.set(node.id, now + patience);
-            } else if is_alive(&node) {
+            } else if is_alive(node) {
                 silence.deadlines.set(node.id, now + timeout);
                 expected.push(node.id);
             }
@@ -115,7 +115,7 @@ impl Serving {
 
     pub(super) async fn mark_left(&self, node: NodeId, message: &str) {
         self.with_silence(|silence| silence.forget(node));
-        let Some(own) = self.store.view().node(node) else { return };
+        let Some(own) = self.store.view().nodes().get(node).cloned() else { return };
         // A node that left no longer takes part in the network; one that is lost may still run its tasks.
         let description = NodeDescription { wireguard: None, ..with_host(&own, false) };
         self.record_absence(node, NodeState::Down, message, Some(description)).await;
@@ -125,13 +125,14 @@ impl Serving {
     /// get the replacements of all their tasks.
     pub(super) async fn gather(&self, node: NodeId) {
         let view = self.store.view();
-        if view.node(node).is_none_or(|own| own.state != NodeState::Down) {
+        if view.nodes().get(node).is_none_or(|own| own.state != NodeState::Down) {
             return;
         }
         let nodes = view.nodes();
         let is_lost = |other: &&Arc<Node>| other.state == NodeState::Down && other.description.wireguard.is_some();
-        let lost: Vec<_> = nodes.iter().filter(is_lost).map(|other| other.id).collect();
-        let all = lost.len() + nodes.iter().filter(|other| is_alive(other) && other.id != self.managers.own()).count();
+        let lost: Vec<_> = nodes.values().filter(is_lost).map(|other| other.id).collect();
+        let all =
+            lost.len() + nodes.values().filter(|other| is_alive(other) && other.id != self.managers.own()).count();
         let now = Instant::now();
         let until = match &mut *self.watchdog.lock() {
             Some(watchdog) if (Census { silent: lost.len(), all }).is_mostly_silent() => {
@@ -154,11 +155,11 @@ impl Serving {
     ) {
         self.dismiss(node);
         let change = NodeChange { node, state, message: message.to_owned(), description, address: None };
-        if self.store.view().node(node).is_some_and(|own| own.state != state) {
+        if self.store.view().nodes().get(node).is_some_and(|own| own.state != state) {
             let what = if state == NodeState::Down { "down" } else { "silent" };
             tracing::info!(node.id = %node, "node is {what}: {message}");
         }
-        if let Err(error) = self.store.change_node(change).await {
+        if let Err(error) = self.recorder.change_node(change).await {
             tracing::warn!(node.id = %node, error = %chain(&error), "cannot record that the node is absent");
             self.set_deadline_if_absent(node, Instant::now() + self.timing.retry);
         }
@@ -225,9 +226,9 @@ impl Serving {
         let mut stragglers = Vec::new();
         self.with_silence(|silence| {
             for id in expired {
-                match view.node(id).filter(|node| is_alive(node) || node.host_answers()) {
+                match view.nodes().get(id).filter(|node| is_alive(node) || node.host_answers()) {
                     None => silence.forget(id),
-                    Some(node) if !is_alive(&node) || !silence.excuse(id, now) => suspects.push(node),
+                    Some(node) if !is_alive(node) || !silence.excuse(id, now) => suspects.push(Arc::clone(node)),
                     Some(_) if silence.returning.is_straggler(id, now - heartbeat) => stragglers.push(id),
                     Some(_) => {}
                 }
@@ -249,14 +250,14 @@ impl Serving {
         let now = Instant::now();
         let grace = self.grace();
         let heartbeat = self.heartbeat();
-        let is_counted = |node: &Arc<Node>| is_alive(node) && node.id != self.managers.own();
-        let counted: Vec<_> = view.nodes().into_iter().filter(is_counted).map(|node| node.id).collect();
+        let is_counted = |node: &&Arc<Node>| is_alive(node) && node.id != self.managers.own();
+        let counted: Vec<_> = view.nodes().values().filter(is_counted).map(|node| node.id).collect();
         let verdicts = self.with_silence(|silence| {
             let census = silence.census(&counted, now);
             let reaches = reaches.into_iter().chain(std::iter::repeat(Reach::Nothing));
             let verdict = |(suspect, reach): (&Arc<Node>, Reach)| {
                 // Skip a node that sent a message during the probe: that has set a new deadline.
-                let node = view.node(suspect.id).filter(|node| !silence.deadlines.has(node.id))?;
+                let node = view.nodes().get(suspect.id).filter(|node| !silence.deadlines.has(node.id)).cloned()?;
                 if !is_alive(&node) {
                     let answers = silence.still_answers(node.id, reach, census, now + heartbeat);
                     return (!answers).then_some((node, Verdict::Lost { host_answers: false }));
@@ -300,7 +301,7 @@ impl Serving {
     }
 
     async fn record_doubt(&self, node: NodeId) {
-        if self.store.view().node(node).is_some_and(|own| own.state == NodeState::Ready) {
+        if self.store.view().nodes().get(node).is_some_and(|own| own.state == NodeState::Ready) {
             self.record_absence(node, NodeState::Unknown, DOUBTFUL, None).await;
         }
     }

@@ -14,7 +14,7 @@ use skep_agent::state::assignment_set::AssignmentSet;
 use skep_agent::state::desired::Desired;
 use skep_agent::task::Tasks;
 use skep_agent::task::worker::Deps;
-use skep_core::assignments::{ClusterView, derive};
+use skep_core::assignments::{TaskFacts, derive, stored};
 use skep_core::store::{Group, State};
 use skep_operations::Surveys;
 use skep_proto::model::container::RegistryAuth;
@@ -182,20 +182,19 @@ fn record(cluster: &Cluster, batch: &[StatusReport]) {
 /// The node's tasks, and the endpoints by which its workers judge other tasks. There is no network, and the
 /// [disks](crate::disks) read their orders themselves.
 fn assignments(state: &State, node: NodeId) -> Vec<AssignmentChange> {
-    let view: &dyn ClusterView = state;
     let mut changes = vec![AssignmentChange::SetVolumes(Box::default())];
-    let own = view.tasks_on_node(node);
-    for task in own.iter().filter_map(|task| derive::assigned(view, task, node)) {
-        changes.extend(view.spec(task.spec).map(AssignmentChange::PutSpec));
+    let own = TaskFacts::on_node(state, node);
+    for task in own.iter().filter_map(|task| derive::assigned(state, task, node)) {
+        changes.extend(stored::spec(state, task.spec).map(AssignmentChange::PutSpec));
         changes.push(AssignmentChange::PutTask(task));
     }
     if own.is_empty() {
         return changes;
     }
-    for service in view.services() {
-        changes.push(AssignmentChange::PutService(derive::service_view(&service, &[].into())));
-        for task in view.tasks_of_service(service.id) {
-            let Some(mut endpoint) = derive::endpoint(view, &task, false) else { continue };
+    for service in state.services().values() {
+        changes.push(AssignmentChange::PutService(derive::service_view(service, &[].into())));
+        for task in TaskFacts::of_service(state, service.id) {
+            let Some(mut endpoint) = derive::endpoint(state, &task, false) else { continue };
             endpoint.serving &= state.is_ready(task.handle);
             changes.push(AssignmentChange::PutEndpoint(endpoint));
         }

@@ -15,7 +15,8 @@ use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Pee
 use skep_proto::model::{Network, NetworkId, Node, NodeId, NodeState, Service, ServiceMode, ServiceSpec, TaskState};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
 
-use super::{ClusterView, TaskFacts};
+use super::{TaskFacts, stored};
+use crate::store::State;
 
 /// Option that turns encryption off, as in Swarm.
 const OPTION_ENCRYPTED: &str = "encrypted";
@@ -23,7 +24,7 @@ const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 
 /// What `node` is sent of a task that is assigned to it. A task stays assigned after it has exited, so that its
 /// container is kept until the task is removed.
-pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Option<AssignedTask> {
+pub fn assigned(view: &State, task: &TaskFacts, node: NodeId) -> Option<AssignedTask> {
     let service = task.service?;
     if task.node != Some(node) || task.state < TaskState::Assigned {
         return None;
@@ -42,10 +43,14 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
             .collect(),
         pod: task.pod,
         // The containers of a prepared task refer to their volumes, and fail without them.
-        recorded_volumes: if task.state < TaskState::Ready { view.recorded_volumes(task.handle) } else { Vec::new() },
+        recorded_volumes: if task.state < TaskState::Ready {
+            stored::recorded_volumes(view, task.handle)
+        } else {
+            Vec::new()
+        },
         awaited: awaited(view, task),
-        owns_names: view.service(service).is_some_and(|service| is_single(&service.spec)),
-        distrusts_images: task.state < TaskState::Running && view.distrusts_images(service),
+        owns_names: view.services().get(service).is_some_and(|service| is_single(&service.spec)),
+        distrusts_images: task.state < TaskState::Running && stored::distrusts_images(view, service),
     })
 }
 
@@ -59,11 +64,11 @@ fn is_single(spec: &ServiceSpec) -> bool {
 
 /// Returns the ports on which a task must listen to count as ready. Routes may change without a new spec, so they are
 /// read from the service and not from the task's spec.
-fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
+fn awaited(view: &State, task: &TaskFacts) -> Option<AwaitedPorts> {
     if !may_start(view, task) || pre_deploy::is_step(task.spec_version) {
         return None;
     }
-    let service = view.service(task.service?)?;
+    let service = view.services().get(task.service?)?;
     let is_new = task.state < TaskState::Running;
     if service.spec_version == task.spec_version {
         // A new service has no update status, but counts as updating: it may have taken its ports from a renamed
@@ -80,15 +85,16 @@ fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
     match &service.previous {
         Some(previous) if previous.spec_version == task.spec_version => AwaitedPorts::of(&previous.spec, is_new),
         Some(_) | None => AwaitedPorts::of(
-            &view.service_as_of(SpecKey { service: service.id, version: task.spec_version })?.spec,
+            &stored::service_as_of(view, SpecKey { service: service.id, version: task.spec_version })?.spec,
             is_new,
         ),
     }
 }
 
 /// Whether the task's container has yet to start, is starting, or may be restarted in place.
-pub fn may_start(view: &dyn ClusterView, task: &TaskFacts) -> bool {
-    let restarts = || task.service.and_then(|id| view.service(id)).is_some_and(|own| own.spec.task.restarts_in_place);
+pub fn may_start(view: &State, task: &TaskFacts) -> bool {
+    let restarts =
+        || task.service.and_then(|id| view.services().get(id)).is_some_and(|own| own.spec.task.restarts_in_place);
     task.state < TaskState::Running || (task.state == TaskState::Running && restarts())
 }
 
@@ -106,13 +112,14 @@ pub fn is_live(task: &AssignedTask) -> bool {
 
 /// Whether a task that must stop should first be withdrawn from new connections. A task of a removed service is not,
 /// because no other task takes over.
-pub fn may_drain(view: &dyn ClusterView, task: &TaskFacts) -> bool {
-    let service_stays = || task.service.and_then(|id| view.service(id)).is_some_and(|service| !service.pending_delete);
+pub fn may_drain(view: &State, task: &TaskFacts) -> bool {
+    let service_stays =
+        || task.service.and_then(|id| view.services().get(id)).is_some_and(|service| !service.pending_delete);
     is_draining(view, task) && service_stays()
 }
 
 /// Whether a task that may have had connections has been asked to stop.
-pub fn is_draining(view: &dyn ClusterView, task: &TaskFacts) -> bool {
+pub fn is_draining(view: &State, task: &TaskFacts) -> bool {
     task.desired > TaskState::Running
         && (task.state == TaskState::Running || (task.state == TaskState::Starting && is_reachable_early(view, task)))
 }
@@ -127,7 +134,7 @@ pub fn is_placed(task: &TaskFacts, node: NodeId) -> bool {
 /// asked to stop.
 ///
 /// A task without an address on a network is sent only if `by_mesh` is set.
-pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Option<EndpointView> {
+pub fn endpoint(view: &State, task: &TaskFacts, by_mesh: bool) -> Option<EndpointView> {
     let node = task.node?;
     if task.state < TaskState::Assigned || task.state.is_terminal() {
         return None;
@@ -160,7 +167,7 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
         serving: task.state == TaskState::Running
             && task.desired <= TaskState::Running
             && !is_step
-            && view.node(node).is_none_or(|node| !node.unready().contains(&task.id)),
+            && view.nodes().get(node).is_none_or(|node| !node.unready().contains(&task.id)),
         spec_version: task.spec_version,
         is_canary: false,
         is_starting: task.state >= TaskState::Starting
@@ -171,36 +178,36 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
     })
 }
 
-fn is_reachable_early(view: &dyn ClusterView, task: &TaskFacts) -> bool {
-    task.service.and_then(|id| view.service(id)).is_some_and(|service| {
+fn is_reachable_early(view: &State, task: &TaskFacts) -> bool {
+    task.service.and_then(|id| view.services().get(id)).is_some_and(|service| {
         let label = service.spec.annotations.labels.get(skep_proto::labels::REACHABLE_LABEL);
         label.map_or(service.spec.task.restarts_in_place, |when| when == "started")
     })
 }
 
 /// During a canary release and its rollback, only tasks of the earlier spec serve.
-pub fn set_aside_canary(view: &dyn ClusterView, task: &TaskFacts, endpoint: &mut EndpointView) {
-    let Some(service) = task.service.and_then(|id| view.service(id)) else { return };
+pub fn set_aside_canary(view: &State, task: &TaskFacts, endpoint: &mut EndpointView) {
+    let Some(service) = task.service.and_then(|id| view.services().get(id)) else { return };
     if service.canary.is_some_and(|canary| canary.stable != task.spec_version) {
         endpoint.is_canary = std::mem::take(&mut endpoint.serving) && task.spec_version == service.spec_version;
     }
 }
 
 /// Whether a task that nothing could replace is on a lost node, whose host does not answer either.
-pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
-    let is_gone = |node: Arc<Node>| node.state == NodeState::Down && !node.host_answers();
+pub fn is_stranded(view: &State, task: &TaskFacts) -> bool {
+    let is_gone = |node: &Arc<Node>| node.state == NodeState::Down && !node.host_answers();
     (task.state, task.desired) == (TaskState::Running, TaskState::Running)
         && task.service.is_some()
-        && task.node.and_then(|node| view.node(node)).is_some_and(is_gone)
+        && task.node.and_then(|node| view.nodes().get(node)).is_some_and(is_gone)
 }
 
 /// The names of a single task on a network: the name that Compose gives its container, and the aliases that contain the
 /// slot.
-fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
+fn own_names(view: &State, task: &TaskFacts, network: NetworkId) -> Vec<String> {
     if pre_deploy::is_step(task.spec_version) {
         return Vec::new();
     }
-    let Some(service) = task.service.and_then(|id| view.service(id)) else { return Vec::new() };
+    let Some(service) = task.service.and_then(|id| view.services().get(id)) else { return Vec::new() };
     // The name of a member belongs to the task that holds the member. A task that is only prepared does not hold it
     // yet.
     if task.desired == TaskState::Ready && Order::of(&service.spec).members.is_some() {
@@ -221,9 +228,9 @@ fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Ve
 }
 
 /// Docker's name of a task's container: `web.1.TASK`, and `web.NODE.TASK` for a global service.
-fn container_name(view: &dyn ClusterView, task: &TaskFacts) -> Option<String> {
+fn container_name(view: &State, task: &TaskFacts) -> Option<String> {
     let Some(service) = task.service else { return task.name.clone() };
-    let service = view.service(service)?;
+    let service = view.services().get(service)?;
     let name = &service.spec.annotations.name;
     Some(match (task.slot, task.node) {
         (0, Some(node)) => format!("{name}.{node}.{}", task.id),

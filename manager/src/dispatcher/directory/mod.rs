@@ -11,15 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use skep_core::assignments::TaskFacts;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId};
 
 pub use endpoints::{Endpoints, SharedEndpoint};
 pub use peers::{Key, PeerMap, Peers, SharedPeer};
 
+use super::changes::{Changes, Touched};
 use super::nodes::readiness::Unready;
 use super::session::derive;
-use super::store_api::{Changes, ClusterView, Touched};
+use crate::store::State;
 
 /// The service that endpoints belong to; `None` for those of plain containers.
 pub type Owner = Option<ServiceId>;
@@ -27,7 +29,7 @@ pub type Owner = Option<ServiceId>;
 #[derive(Clone)]
 pub struct Directory {
     /// The version of the store that everything here is derived from.
-    pub view: Arc<dyn ClusterView>,
+    pub view: Arc<State>,
     pub peers: Peers,
     /// Owners without endpoints are absent.
     endpoints: OrdMap<Owner, Arc<Endpoints>>,
@@ -59,7 +61,7 @@ pub struct Update {
 
 impl Directory {
     /// Up to `full_mesh` nodes, each is a peer of every other.
-    pub fn new(view: Arc<dyn ClusterView>, full_mesh: usize, unready: &Unready) -> (Self, Update) {
+    pub fn new(view: Arc<State>, full_mesh: usize, unready: &Unready) -> (Self, Update) {
         let mut directory = Self {
             view: Arc::clone(&view),
             peers: Peers::new(full_mesh),
@@ -75,7 +77,7 @@ impl Directory {
     }
 
     /// Advances to `view`. `changes` are all those since the present view.
-    pub fn update(&mut self, view: Arc<dyn ClusterView>, changes: &Changes, unready: &Unready) -> Update {
+    pub fn update(&mut self, view: Arc<State>, changes: &Changes, unready: &Unready) -> Update {
         let before = std::mem::replace(&mut self.view, Arc::clone(&view));
         let mut update = Update::default();
         let mut tasks = BTreeSet::<(Owner, u32)>::new();
@@ -84,37 +86,41 @@ impl Directory {
             Changes::Some(touched) => touched,
             Changes::All => {
                 everything = all_objects([&*before, &*view]);
-                tasks.extend(view.tasks_without_service().iter().map(|task| (None, task.handle)));
+                tasks.extend(TaskFacts::without_service(&view).iter().map(|task| (None, task.handle)));
                 tasks.extend(self.handles(None));
                 &everything
             }
         };
         let nodes: BTreeSet<_> = touched.nodes.iter().copied().collect();
-        let condition = |view: &dyn ClusterView, id| {
-            view.node(id).map(|node| (node.state == NodeState::Down, node.host_answers(), node.unready().to_vec()))
+        let condition = |view: &State, id| {
+            view.nodes()
+                .get(id)
+                .map(|node| (node.state == NodeState::Down, node.host_answers(), node.unready().to_vec()))
         };
         let changed = self.peers.update([&*before, &*view], &nodes, touched.cluster, &mut update);
         for id in
-            nodes.into_iter().filter(|id| changed.contains(id) || condition(&*before, *id) != condition(&*view, *id))
+            nodes.into_iter().filter(|id| changed.contains(id) || condition(&before, *id) != condition(&view, *id))
         {
-            tasks.extend(view.tasks_on_node(id).iter().map(|task| (task.service, task.handle)));
+            tasks.extend(TaskFacts::on_node(&view, id).iter().map(|task| (task.service, task.handle)));
         }
         for id in touched.services.iter().copied().collect::<BTreeSet<_>>() {
-            self.update_service(&*before, id, &mut update);
-            tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
+            self.update_service(&before, id, &mut update);
+            tasks.extend(TaskFacts::of_service(&view, id).iter().map(|task| (Some(id), task.handle)));
             tasks.extend(self.handles(Some(id)));
         }
         let placed = touched.tasks.iter().filter(|task| task.old_node.or(task.new_node).is_some());
         tasks.extend(placed.map(|task| (task.service, task.handle)));
         // A fixed address passes from one task to another.
         for id in tasks.iter().filter_map(|(owner, _)| *owner).collect::<BTreeSet<_>>() {
-            if fixed::is_used(&*view, id) {
-                tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
+            if fixed::is_used(&view, id) {
+                tasks.extend(TaskFacts::of_service(&view, id).iter().map(|task| (Some(id), task.handle)));
             }
         }
         let owners: BTreeSet<_> = tasks.iter().map(|(owner, _)| *owner).collect();
         for (owner, handle) in tasks {
-            if view.task_at(handle).is_some_and(|task| task.service == owner && derive::is_stranded(&*view, &task)) {
+            if TaskFacts::at(&view, handle)
+                .is_some_and(|task| task.service == owner && derive::is_stranded(&view, &task))
+            {
                 self.stranded.insert((owner, handle));
             } else {
                 self.stranded.remove(&(owner, handle));
@@ -151,18 +157,18 @@ impl Directory {
         self.endpoints(owner).into_iter().flat_map(|all| all.by_handle.keys()).map(move |handle| (owner, *handle))
     }
 
-    fn update_service(&mut self, before: &dyn ClusterView, id: ServiceId, update: &mut Update) {
-        for network in before.service(id).iter().flat_map(|old| derive::networks_of(old)) {
+    fn update_service(&mut self, before: &State, id: ServiceId, update: &mut Update) {
+        for network in before.services().get(id).iter().flat_map(|old| derive::networks_of(old)) {
             self.services_by_network.remove(&(network, id));
         }
         self.in_mesh.remove(&id);
         let was_common = self.common.remove(&id).is_some();
-        if let Some(service) = self.view.service(id) {
-            for network in derive::networks_of(&service).collect::<BTreeSet<_>>() {
+        if let Some(service) = self.view.services().get(id) {
+            for network in derive::networks_of(service).collect::<BTreeSet<_>>() {
                 self.services_by_network.insert((network, id));
                 update.services_by_network.entry(network).or_default().push(id);
             }
-            let is_in_mesh = derive::is_in_mesh(&service);
+            let is_in_mesh = derive::is_in_mesh(service);
             if is_in_mesh {
                 self.in_mesh.insert(id);
             }
@@ -188,7 +194,7 @@ impl Directory {
 
     fn update_endpoint(&mut self, owner: Owner, handle: u32, may_serve: bool, unready: &Unready, update: &mut Update) {
         let view = &*self.view;
-        let task = view.task_at(handle).filter(|task| task.service == owner);
+        let task = TaskFacts::at(view, handle).filter(|task| task.service == owner);
         let new = task.as_ref().filter(|task| !fixed::is_displaced(view, task)).and_then(|task| {
             let mut endpoint = derive::endpoint(view, task, owner.is_some_and(|id| self.in_mesh.contains(&id)))?;
             endpoint.serving &= may_serve && !unready.has(task.id);
@@ -219,10 +225,10 @@ impl Directory {
     }
 }
 
-fn all_objects(views: [&dyn ClusterView; 2]) -> Touched {
+fn all_objects(views: [&State; 2]) -> Touched {
     Touched {
-        nodes: views.iter().flat_map(|view| view.nodes()).map(|node| node.id).collect(),
-        services: views.iter().flat_map(|view| view.services()).map(|service| service.id).collect(),
+        nodes: views.iter().flat_map(|view| view.nodes().values()).map(|node| node.id).collect(),
+        services: views.iter().flat_map(|view| view.services().values()).map(|service| service.id).collect(),
         cluster: true,
         ..Touched::default()
     }

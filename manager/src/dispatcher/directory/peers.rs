@@ -18,7 +18,7 @@ use skep_wire::convert::encode_change;
 
 use super::Update;
 use crate::dispatcher::session::derive;
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 /// A public key of WireGuard.
 pub type Key = [u8; 32];
@@ -75,7 +75,7 @@ impl Peers {
     /// Reads `nodes` again. Returns those that changed as peers.
     pub(super) fn update(
         &mut self,
-        [before, view]: [&dyn ClusterView; 2],
+        [before, view]: [&State; 2],
         nodes: &BTreeSet<NodeId>,
         has_cluster_changed: bool,
         update: &mut Update,
@@ -83,16 +83,16 @@ impl Peers {
         let was_full_mesh = self.is_full_mesh();
         let mut changed = BTreeSet::new();
         for &id in nodes {
-            let node = view.node(id);
-            self.update_keys(id, before.node(id).as_deref(), node.as_deref());
-            let membership = node.as_ref().and_then(|node| node.manager);
+            let node = view.nodes().get(id);
+            self.update_keys(id, before.nodes().get(id).map(Arc::as_ref), node.map(Arc::as_ref));
+            let membership = node.and_then(|node| node.manager);
             let was_manager = self.managers.remove(&id).is_some();
             self.managers.extend(membership.map(|membership| (id, membership.address)));
             if was_manager || membership.is_some() {
                 update.common_nodes.push(id);
             }
             let old = self.all.get(&id).map(|old| &old.peer);
-            let new = node.and_then(|node| derive::peer(&node));
+            let new = node.and_then(|node| derive::peer(node));
             if old != new.as_ref() {
                 let next = |peer: Option<&Peer>| peer?.wireguard.as_ref()?.next;
                 if next(old) != next(new.as_ref()) {
@@ -133,7 +133,7 @@ impl Peers {
         self.all.insert(id, Arc::new(SharedPeer { serial: self.serial, peer, encoded }));
     }
 
-    fn choose_anchors(&self, view: &dyn ClusterView) -> PeerMap {
+    fn choose_anchors(&self, view: &State) -> PeerMap {
         let cluster = view.cluster();
         let targets = cluster.iter().flat_map(|cluster| &cluster.backup_targets);
         let folders = targets.filter_map(|target| match &target.place {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use skep_proto::model::{Node, NodeId, NodeState, Timestamp};
 
 use crate::dispatcher::directory::Key;
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 /// How long a change of key waits for a node that is down and does not know the next key. A day is enough to repair or
 /// to remove the node, and bounds how long an attacker who keeps a node down can prevent others from changing their
@@ -70,14 +70,7 @@ impl Keys {
     }
 
     /// Whether all nodes that [`counts`] know `key` as the next key of `subject`.
-    pub fn is_known(
-        &self,
-        subject: NodeId,
-        key: &Key,
-        view: &dyn ClusterView,
-        now: Timestamp,
-        down_counts: Duration,
-    ) -> bool {
+    pub fn is_known(&self, subject: NodeId, key: &Key, view: &State, now: Timestamp, down_counts: Duration) -> bool {
         let announcement = self.0.get(&subject).filter(|announcement| announcement.key == *key);
         announcement.is_some_and(|it| !it.missing.iter().any(|id| counts(view, *id, now, down_counts)))
     }
@@ -85,8 +78,10 @@ impl Keys {
 
 /// Not counted are nodes that do not encrypt, which includes those that left, and nodes that have been down for
 /// `down_counts` at the time `now`.
-pub fn counts(view: &dyn ClusterView, node: NodeId, now: Timestamp, down_counts: Duration) -> bool {
-    view.node(node).is_some_and(|node| node.description.wireguard.is_some() && !is_long_down(&node, now, down_counts))
+pub fn counts(view: &State, node: NodeId, now: Timestamp, down_counts: Duration) -> bool {
+    view.nodes()
+        .get(node)
+        .is_some_and(|node| node.description.wireguard.is_some() && !is_long_down(node, now, down_counts))
 }
 
 /// Only an operator changes the record of a node that is down, so the last change is when it went down, or later.
@@ -104,31 +99,32 @@ mod tests {
     use skep_proto::model::node::WireGuard;
 
     use super::*;
-    use crate::dispatcher::fake::{self, FakeView};
+    use crate::dispatcher::tests::log::{Log, START};
+    use crate::dispatcher::tests::objects;
 
     const A: NodeId = NodeId(1);
     const B: NodeId = NodeId(2);
     const C: NodeId = NodeId(3);
     const NEXT: Key = [7; 32];
-    const NOW: Timestamp = Timestamp(1_000_000_000);
+    const NOW: Timestamp = START;
     const LIMIT: Duration = Duration::from_secs(1000);
 
-    fn announced() -> (Keys, FakeView) {
+    fn announced() -> (Keys, Arc<Log>) {
         let mut keys = Keys::default();
-        let mut view = FakeView::default();
+        let log = Log::new();
         for id in [A, B, C] {
-            let mut node = fake::node(id.0);
+            let mut node = objects::node(id.0);
             node.description.wireguard = Some(WireGuard { port: 51820, key: [1; 32], next: None });
-            node.meta.updated_at = NOW;
-            view.nodes.insert(id, Arc::new(node));
+            log.put_node(node);
         }
         keys.announce(A, NEXT, 4, [A, B, C].into());
-        (keys, view)
+        (keys, log)
     }
 
     #[test]
     fn a_key_is_known_when_every_peer_has_applied_a_later_step() {
-        let (mut keys, view) = announced();
+        let (mut keys, log) = announced();
+        let view = log.view();
         assert_eq!(keys.applied(B, 5), [A]);
         assert_eq!(keys.applied(B, 5), [], "reported already");
         assert_eq!(keys.applied(C, 4), [], "an earlier step");
@@ -142,18 +138,22 @@ mod tests {
 
     #[test]
     fn a_key_waits_for_a_node_that_is_down_until_it_is_removed_or_long_down() {
-        let (mut keys, view) = announced();
+        let (mut keys, log) = announced();
+        let before = log.node(C);
         keys.applied(B, 5);
         let is_known = |after: Duration, change: &dyn Fn(&mut Node)| {
-            let mut view = view.clone();
-            change(Arc::make_mut(view.nodes.get_mut(&C).unwrap()));
-            keys.is_known(A, &NEXT, &view, NOW.after(after), LIMIT)
+            let mut node = Node::clone(&before);
+            change(&mut node);
+            log.put_node(node);
+            keys.is_known(A, &NEXT, &log.view(), NOW.after(after), LIMIT)
         };
         for state in [NodeState::Down, NodeState::Unknown, NodeState::Disconnected, NodeState::Ready] {
             assert!(!is_known(LIMIT - Duration::from_millis(1), &|node| node.state = state), "{state:?}");
         }
         assert!(is_known(LIMIT, &|node| node.state = NodeState::Down));
         assert!(is_known(Duration::ZERO, &|node| node.description.wireguard = None), "it left");
-        assert!(keys.is_known(A, &NEXT, &FakeView::default(), NOW, LIMIT), "it was removed");
+        log.put_node(Node::clone(&before));
+        log.remove_node(C);
+        assert!(keys.is_known(A, &NEXT, &log.view(), NOW, LIMIT), "it was removed");
     }
 }

@@ -6,6 +6,8 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skep_core::assignments::{TaskFacts, stored};
+use skep_core::volumes::orders;
 use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::session::{AssignmentChange, Assignments, Position, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
@@ -22,7 +24,7 @@ use super::pod_data::{Needs, SentData};
 use super::subscriptions::{SubscriptionChanges, Subscriptions};
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::nodes::routing::Topic;
-use crate::dispatcher::store_api::{ClusterView, TaskFacts};
+use crate::store::State;
 
 /// By how many a node's specs may outnumber its tasks. Pruning reads all of them, so it is not done for each update.
 const SPARE_SPECS: usize = 16;
@@ -94,7 +96,7 @@ impl AssignmentSet {
     /// First half of a step: determines what the node must watch. The caller subscribes to that before the next
     /// directory is published, so that no change is missed.
     pub fn update_subscriptions(&mut self, directory: &Directory, dirty: &DirtyKeys) -> SubscriptionChanges {
-        self.update_volumes(&*directory.view, dirty);
+        self.update_volumes(&directory.view, dirty);
         let copies_volumes = self.copies_volumes();
         self.subscriptions.update(self.node, directory, dirty, copies_volumes)
     }
@@ -153,7 +155,7 @@ impl AssignmentSet {
     }
 
     /// Secrets and configs that did not fit into the set before. `None` when the node has all of them.
-    pub fn remaining_files(&mut self, view: &dyn ClusterView) -> Option<Assignments> {
+    pub fn remaining_files(&mut self, view: &State) -> Option<Assignments> {
         let mut out = Vec::new();
         self.files.diff(view, &mut out);
         self.pod_data.diff(view, &mut out);
@@ -161,10 +163,10 @@ impl AssignmentSet {
     }
 
     /// They also depend on the node's release, on backup targets, on the images of services, and on other nodes.
-    fn update_volumes(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys) {
+    fn update_volumes(&mut self, view: &State, dirty: &DirtyKeys) {
         let others_changed = self.copies_volumes() && !(dirty.nodes.is_empty() && dirty.services.is_empty());
         if dirty.all || dirty.volumes || dirty.cluster || dirty.nodes.contains(&self.node) || others_changed {
-            let volumes = view.volumes_of(self.node);
+            let volumes = orders::of_node(view, self.node);
             self.has_new_volumes |= volumes != self.volumes;
             self.volumes = volumes;
         }
@@ -182,9 +184,9 @@ impl AssignmentSet {
         moves.chain(owners).chain(standbys).map(|peer| peer.node)
     }
 
-    fn diff_networks(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
+    fn diff_networks(&mut self, view: &State, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
         // Every node needs the routing mesh.
-        let ingress = view.ingress();
+        let ingress = view.ingress().map(|network| network.id);
         let networks = &self.subscriptions.networks;
         let is_wanted = |id: &NetworkId| networks.contains(id) || ingress == Some(*id);
         let keys: BTreeSet<NetworkId> = networks
@@ -199,8 +201,8 @@ impl AssignmentSet {
             .collect();
         let port = view.cluster().map_or(0, |cluster| cluster.data_path_port);
         for id in keys {
-            let network = is_wanted(&id).then(|| view.network(id)).flatten();
-            let put = network.and_then(|n| derive::overlay(&n, port)).map(AssignmentChange::PutNetwork);
+            let network = is_wanted(&id).then(|| view.networks().get(id)).flatten();
+            let put = network.and_then(|n| derive::overlay(n, port)).map(AssignmentChange::PutNetwork);
             send(&self.hasher, &mut self.networks, id, put, || AssignmentChange::RemoveNetwork(id), out);
         }
     }
@@ -226,8 +228,8 @@ impl AssignmentSet {
         }
         for id in keys {
             // One that is being removed is not sent: its name and ports may already belong to another service.
-            let service = directory.view.service(id).filter(|s| services.contains(&id) && !s.pending_delete);
-            let put = service.map(|s| AssignmentChange::PutService(derive::service_view(&s, networks)));
+            let service = directory.view.services().get(id).filter(|s| services.contains(&id) && !s.pending_delete);
+            let put = service.map(|s| AssignmentChange::PutService(derive::service_view(s, networks)));
             send(&self.hasher, &mut self.services, id, put, || AssignmentChange::RemoveService(id), out);
         }
     }
@@ -249,10 +251,10 @@ impl AssignmentSet {
     }
 
     /// A new task of a spec that the node has must not pull its image with an earlier password.
-    fn renew_logins(&mut self, view: &dyn ClusterView, out: &mut Vec<AssignmentChange>) {
-        let logins = view.document_at(&Logins::path()).map(|document| document.meta.version);
+    fn renew_logins(&mut self, view: &State, out: &mut Vec<AssignmentChange>) {
+        let logins = view.documents().named(&Logins::path()).map(|document| document.meta.version);
         if std::mem::replace(&mut self.logins, logins) != logins {
-            let mut specs: Vec<_> = self.specs.keys().filter_map(|key| view.spec(*key)).collect();
+            let mut specs: Vec<_> = self.specs.keys().filter_map(|key| stored::spec(view, *key)).collect();
             specs.sort_by_key(|spec| spec.key);
             out.extend(specs.into_iter().map(AssignmentChange::PutSpec));
         }
@@ -260,23 +262,23 @@ impl AssignmentSet {
 
     fn diff_tasks(
         &mut self,
-        view: &dyn ClusterView,
+        view: &State,
         dirty: &DirtyKeys,
         drains: &mut dyn FnMut(TaskId, u32) -> bool,
         out: &mut Vec<AssignmentChange>,
     ) {
         let mut tasks: BTreeMap<u32, Option<TaskFacts>> = BTreeMap::new();
         if dirty.all {
-            tasks.extend(view.tasks_on_node(self.node).into_iter().map(|task| (task.handle, Some(task))));
+            tasks.extend(TaskFacts::on_node(view, self.node).into_iter().map(|task| (task.handle, Some(task))));
             self.tasks.keys().for_each(|handle| {
                 tasks.entry(*handle).or_insert(None);
             });
         } else {
-            tasks.extend(dirty.own.iter().map(|handle| (*handle, view.task_at(*handle))));
+            tasks.extend(dirty.own.iter().map(|handle| (*handle, TaskFacts::at(view, *handle))));
             // Tasks that do not run yet await the ports of their service's present routes.
             let own = self.spec_of.iter().take(if dirty.services.is_empty() { 0 } else { usize::MAX });
             let of_changed = own.filter(|(_, key)| dirty.services.contains(&key.service));
-            let starting = of_changed.filter_map(|(handle, _)| view.task_at(*handle));
+            let starting = of_changed.filter_map(|(handle, _)| TaskFacts::at(view, *handle));
             tasks.extend(starting.filter(|task| derive::may_start(view, task)).map(|task| (task.handle, Some(task))));
         }
         if !tasks.is_empty() {
@@ -297,7 +299,7 @@ impl AssignmentSet {
             if let Some(key) = put.as_ref().map(|task| task.spec)
                 && !self.specs.contains_key(&key)
             {
-                match view.spec(key) {
+                match stored::spec(view, key) {
                     Some(spec) => {
                         self.specs.insert(key, (files::referred(&spec), Needs::of(&spec)));
                         out.push(AssignmentChange::PutSpec(spec));

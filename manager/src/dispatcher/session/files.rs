@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skep_core::assignments::stored;
 use skep_proto::model::session::{AssignedFile, AssignedSpec, AssignmentChange, FileId};
 
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 /// Bytes of content in one set of assignments at most, unless a single file is larger. The agent assembles a set in
 /// memory before it applies it.
@@ -47,7 +48,7 @@ impl SentFiles {
     }
 
     /// What to send next: as much as fits into one set.
-    pub fn diff(&mut self, view: &dyn ClusterView, out: &mut Vec<AssignmentChange>) {
+    pub fn diff(&mut self, view: &State, out: &mut Vec<AssignmentChange>) {
         if !self.is_dirty {
             return;
         }
@@ -59,7 +60,7 @@ impl SentFiles {
             if self.sent.contains(&id) {
                 continue;
             }
-            let content = view.file(id);
+            let content = stored::file(view, id);
             let len = content.as_ref().map_or(0, |content| content.data.0.len());
             if bytes > 0 && bytes + len > SET_BYTES {
                 return;

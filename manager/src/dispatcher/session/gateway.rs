@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use prost::Message as _;
+use skep_core::assignments::stored;
 use skep_core::gateway::orders;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::Kind;
@@ -14,7 +15,7 @@ use skep_wire::gateway as wire;
 
 use super::dirty::DirtyKeys;
 use crate::dispatcher::directory::Directory;
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 #[derive(Debug, Default)]
 pub struct SentGateway {
@@ -36,7 +37,7 @@ impl SentGateway {
             return Vec::new();
         }
         let mut out = Vec::new();
-        let settings = view.gateway_of(node).map(Arc::new);
+        let settings = view.nodes().get(node).and_then(|node| orders::settings(view, node)).map(Arc::new);
         let is_whole = dirty.all || dirty.nodes.contains(&node) || (settings.is_some() && self.settings.is_none());
         if settings != self.settings {
             out.push(settings.clone().map_or(GatewayChange::Unset, GatewayChange::Set));
@@ -50,7 +51,7 @@ impl SentGateway {
         if is_whole {
             services.extend(directory.common.iter().chain(self.services.keys()).chain(&self.measured));
             documents.extend(
-                view.gateway_documents().iter().chain(self.certificates.keys()).chain(self.reservations.keys()),
+                stored::gateway_documents(view).iter().chain(self.certificates.keys()).chain(self.reservations.keys()),
             );
         }
         for id in services {
@@ -65,11 +66,11 @@ impl SentGateway {
         out
     }
 
-    fn diff_service(&mut self, view: &dyn ClusterView, id: ServiceId, out: &mut Vec<GatewayChange>) {
-        let service = view.service(id);
+    fn diff_service(&mut self, view: &State, id: ServiceId, out: &mut Vec<GatewayChange>) {
+        let service = view.services().get(id);
         let needs_usage =
             |service: &Arc<Service>| Autoscale::of(&service.spec).is_some_and(|a| a.cpu.or(a.memory).is_some());
-        if service.as_ref().is_some_and(needs_usage) {
+        if service.is_some_and(needs_usage) {
             if self.measured.insert(id) {
                 out.push(GatewayChange::Measure(id));
             }
@@ -78,7 +79,8 @@ impl SentGateway {
                 out.push(GatewayChange::StopMeasuring(id));
             }
         }
-        let routed = if self.settings.is_some() { service.and_then(|service| view.routed(&service)) } else { None };
+        let routed =
+            if self.settings.is_some() { service.and_then(|service| orders::service(view, service)) } else { None };
         match routed {
             Some(routed) => {
                 let mut hasher = DefaultHasher::new();
@@ -93,25 +95,25 @@ impl SentGateway {
     }
 
     /// Returns whether the document has the routes of an Ingress, or a closed path.
-    fn diff_reservation(&mut self, view: &dyn ClusterView, id: DocumentId, out: &mut Vec<GatewayChange>) -> bool {
+    fn diff_reservation(&mut self, view: &State, id: DocumentId, out: &mut Vec<GatewayChange>) -> bool {
         let Some(document) =
-            view.document(id).filter(|found| matches!(Kind::of(found), Some(Kind::Routes | Kind::ClosedRoute)))
+            view.documents().get(id).filter(|found| matches!(Kind::of(found), Some(Kind::Routes | Kind::ClosedRoute)))
         else {
             out.extend(self.reservations.remove(&id).map(|_| GatewayChange::RemoveService(ServiceId(id.0))));
             return false;
         };
         let version = document.meta.version.0;
         if self.reservations.insert(id, version) != Some(version) {
-            out.extend(orders::reserved(&document).map(|routes| GatewayChange::PutService(Arc::new(routes))));
+            out.extend(orders::reserved(document).map(|routes| GatewayChange::PutService(Arc::new(routes))));
         }
         true
     }
 
     /// Removals come first, since a host may have a new record.
-    fn diff_certificates(&mut self, view: &dyn ClusterView, ids: BTreeSet<DocumentId>, out: &mut Vec<GatewayChange>) {
+    fn diff_certificates(&mut self, view: &State, ids: BTreeSet<DocumentId>, out: &mut Vec<GatewayChange>) {
         let mut puts = Vec::new();
         for id in ids {
-            let Some(document) = view.document(id) else {
+            let Some(document) = view.documents().get(id) else {
                 out.extend(self.certificates.remove(&id).map(|(host, _)| GatewayChange::RemoveCertificate(host)));
                 continue;
             };

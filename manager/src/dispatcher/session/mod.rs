@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use assignments::AssignmentSet;
 use dirty::{Delay, DirtyCell};
+use skep_core::assignments::TaskFacts;
 use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::model::node::{LEFT, NodeProblem};
@@ -34,8 +35,8 @@ use writer::Writer;
 
 use super::nodes::observed;
 use super::nodes::troubles::Refusal;
+use super::recorder::NodeChange;
 use super::serving::{Origin, Registered, Serving, sleep_until_or_never};
-use super::store_api::NodeChange;
 use super::{Leadership, status};
 pub(super) use skep_core::assignments::derive;
 
@@ -155,7 +156,7 @@ impl AgentSession {
     /// Sends away a node that the directory does not know or is behind. Only the leader's store is sure to be current.
     async fn refuse(&self, hello: &Hello, outbound: &mut dyn Outbound) -> Ended {
         let view = self.serving.store.view();
-        let why = match view.node(self.peer.node) {
+        let why = match view.nodes().get(self.peer.node) {
             None => Some(Refusal::Unknown),
             Some(_) => (view.index() < hello.last_index).then_some(Refusal::Ahead),
         };
@@ -196,7 +197,7 @@ impl AgentSession {
         let find = async {
             published.wait_for(|published| *published >= index).await.ok()?;
             loop {
-                let node = self.serving.router.lock().directory().view.node(self.peer.node);
+                let node = self.serving.router.lock().directory().view.nodes().get(self.peer.node).cloned();
                 if node.is_some() || published.changed().await.is_err() {
                     return node;
                 }
@@ -256,7 +257,7 @@ impl AgentSession {
         let view = self.serving.store.view();
         let node = self.peer.node;
         for report in reports {
-            match status::accept(&*view, node, &report) {
+            match status::accept(&view, node, &report) {
                 Ok(update) => self.serving.queue_status(update),
                 Err(status::Ignored::Outdated) => {}
                 Err(why) => {
@@ -266,7 +267,7 @@ impl AgentSession {
                 }
             }
             let is_ready = !report.unready || report.status.state.is_terminal();
-            self.serving.set_ready(&*view, node, report.task, is_ready);
+            self.serving.set_ready(&view, node, report.task, is_ready);
             observe.send_if_modified(|Observed { unready, .. }| match report.status.state {
                 _ if is_ready => unready.remove(&report.task),
                 TaskState::Running => unready.insert(report.task),
@@ -300,7 +301,8 @@ impl AgentSession {
 
     fn add_observed(&self, description: &mut NodeDescription, observed: &Observed) {
         let view = self.serving.store.view();
-        let may_serve = |task: &TaskId| view.task(*task).is_some_and(|task| task.desired <= TaskState::Running);
+        let may_serve =
+            |task: &TaskId| TaskFacts::find(&view, *task).is_some_and(|task| task.desired <= TaskState::Running);
         let unready: Vec<_> = observed.unready.iter().copied().filter(may_serve).collect();
         if description.health.is_some() || !observed.problems.is_empty() || !unready.is_empty() {
             let health = description.health.get_or_insert_default();
@@ -323,7 +325,7 @@ impl AgentSession {
     /// Records the node as ready with this description; returns when it is recorded.
     async fn record(&self, description: &NodeDescription) {
         loop {
-            let node = self.serving.store.view().node(self.peer.node);
+            let node = self.serving.store.view().nodes().get(self.peer.node).cloned();
             let is_recorded = node.is_none_or(|node| {
                 node.state == NodeState::Ready && node.address == Some(self.address) && node.description == *description
             });
@@ -337,7 +339,7 @@ impl AgentSession {
                 description: Some(description.clone()),
                 address: Some(self.address),
             };
-            match self.serving.store.change_node(change).await {
+            match self.serving.recorder.change_node(change).await {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::warn!(node.id = %self.peer.node, error = %chain(&error), "node not recorded as ready");
@@ -390,13 +392,17 @@ impl AgentSession {
     fn time_for_requests(&self, task: TaskId) -> Duration {
         let view = self.serving.store.view();
         let is_busy = self.serving.router.lock().is_busy(task);
-        let service = if is_busy { view.task(task).and_then(|task| view.service(task.service?)) } else { None };
+        let service = if is_busy {
+            TaskFacts::find(&view, task).and_then(|task| view.services().get(task.service?))
+        } else {
+            None
+        };
         let routes = service.iter().flat_map(|service| service.routes());
         routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.serving.timing.drain)
     }
 
     fn welcome(&self, index: u16) -> Welcome {
-        let cluster = self.serving.store.view().cluster();
+        let cluster = self.serving.store.view().cluster().cloned();
         let heartbeat = self.serving.heartbeat();
         self.serving.set_heartbeat(self.peer.node, self.id, heartbeat);
         let (data_path_port, mesh_removed, infra) = match cluster {

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::labels::NETWORK_LABEL;
+use skep_proto::model::document::Kind;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::AssignmentChange;
 use skep_proto::model::{NetworkId, Version};
 
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 #[derive(Debug, Default)]
 pub struct SentNamespaces(BTreeMap<String, Sent>);
@@ -26,11 +27,12 @@ enum Sent {
 impl SentNamespaces {
     /// A node with pods gets all namespaces, because its pods may connect to those of any other. Other nodes
     /// get those with frontends.
-    pub fn diff(&mut self, view: &dyn ClusterView, networks: &BTreeSet<NetworkId>, out: &mut Vec<AssignmentChange>) {
-        let mut networks = networks.iter().filter_map(|id| view.network(*id));
+    pub fn diff(&mut self, view: &State, networks: &BTreeSet<NetworkId>, out: &mut Vec<AssignmentChange>) {
+        let mut networks = networks.iter().filter_map(|id| view.networks().get(*id));
         let has_pods = networks.any(|network| network.spec.annotations.labels.contains_key(NETWORK_LABEL));
         let mut before = std::mem::take(&mut self.0);
-        for document in view.namespaces() {
+        let prefix = Kind::Namespace.prefix();
+        for document in view.documents().named_with_prefix(&prefix) {
             let name = document.namespace();
             let version = document.meta.version;
             let mut sent = before.remove(name);
@@ -50,7 +52,7 @@ impl SentNamespaces {
                     (Err(_), None | Some(Sent::Skipped(_))) if !has_pods => {}
                     // The first set of a session replaces them, so it has to deny.
                     (Err(_), None | Some(Sent::Skipped(_))) => {
-                        out.push(put(Namespace::closed(name, view.services().iter().map(|service| &**service))));
+                        out.push(put(Namespace::closed(name, view.services().values().map(|service| &**service))));
                         sent = Some(Sent::Closed);
                     }
                 }
@@ -84,7 +86,7 @@ mod tests {
         world.add_workload("other/db", 1, |_| {});
         let diff = |sent: &mut SentNamespaces, world: &World| {
             let mut out = Vec::new();
-            sent.diff(&*world.view(), &[network].into(), &mut out);
+            sent.diff(&world.view(), &[network].into(), &mut out);
             out.into_iter()
                 .map(|change| match change {
                     AssignmentChange::PutNamespace(namespace) => Arc::unwrap_or_clone(namespace),

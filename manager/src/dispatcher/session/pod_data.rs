@@ -13,7 +13,7 @@ use skep_proto::model::session::{AssignedFile, AssignedSpec, AssignmentChange, F
 use skep_proto::model::{TaskId, Version};
 
 use super::files::SET_BYTES;
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 /// What the tasks of a spec read.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl SentData {
     }
 
     /// What to send next: as much as fits into one set.
-    pub fn diff(&mut self, view: &dyn ClusterView, out: &mut Vec<AssignmentChange>) {
+    pub fn diff(&mut self, view: &State, out: &mut Vec<AssignmentChange>) {
         if !self.is_dirty {
             return;
         }
@@ -104,22 +104,22 @@ impl Source {
         }
     }
 
-    fn version(&self, view: &dyn ClusterView) -> Option<Version> {
+    fn version(&self, view: &State) -> Option<Version> {
         match self {
-            Self::Document(path) => view.document_at(path).map(|document| document.meta.version),
+            Self::Document(path) => view.documents().named(path).map(|document| document.meta.version),
             Self::Identity(_) => view.cluster().map(|cluster| cluster.meta.version),
         }
     }
 
     /// `None` for a missing one.
-    fn content(&self, view: &dyn ClusterView) -> Result<Option<FileContent>, Unreadable> {
+    fn content(&self, view: &State) -> Result<Option<FileContent>, Unreadable> {
         let values = match self {
             Self::Document(path) => {
                 let read = if data::is_pod(path) { data::of_pod } else { data::of_document };
-                view.document_at(path).map(|document| read(&document)).transpose()?
+                view.documents().named(path).map(|document| read(document)).transpose()?
             }
             Self::Identity(task) => view.cluster().and_then(|cluster| {
-                let key = Bytes::copy_from_slice(&token::keys(&cluster, *task).next()?);
+                let key = Bytes::copy_from_slice(&token::keys(cluster, *task).next()?);
                 Some(
                     [(data::TOKEN_KEY.to_owned(), key), (data::ROOTS.to_owned(), cluster.trusted_roots().into())]
                         .into(),
@@ -147,7 +147,7 @@ mod tests {
             world.put_document(path, SecretData(content.into()));
             let mut out = Vec::new();
             sent.touch();
-            sent.diff(&*world.view(), &mut out);
+            sent.diff(&world.view(), &mut out);
             assert_eq!(out.len(), changes, "{content}");
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_core::assignments::TaskFacts;
 use skep_proto::model::{NetworkId, NodeId, ServiceId};
 
 use super::derive;
@@ -49,7 +50,8 @@ impl Subscriptions {
             changes.replace(&mut self.services, directory.visible(&self.networks), Topic::of_service);
         } else {
             for &id in &dirty.services {
-                if directory.view.service(id).is_some_and(|service| derive::is_visible(&service, &self.networks)) {
+                if directory.view.services().get(id).is_some_and(|service| derive::is_visible(service, &self.networks))
+                {
                     if self.services.insert(id) {
                         changes.added.push(Topic::of_service(id));
                     }
@@ -77,10 +79,10 @@ impl Subscriptions {
     fn update_tasks(&mut self, node: NodeId, directory: &Directory, dirty: &DirtyKeys) {
         let tasks = if dirty.all {
             self.tasks.clear();
-            directory.view.tasks_on_node(node)
+            TaskFacts::on_node(&directory.view, node)
         } else {
             dirty.own.iter().for_each(|handle| drop(self.tasks.remove(handle)));
-            dirty.own.iter().filter_map(|handle| directory.view.task_at(*handle)).collect()
+            dirty.own.iter().filter_map(|handle| TaskFacts::at(&directory.view, *handle)).collect()
         };
         for task in tasks.iter().filter(|task| derive::is_placed(task, node)) {
             let networks = task.attachments.iter().map(|attachment| attachment.network);

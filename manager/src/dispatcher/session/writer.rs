@@ -17,7 +17,7 @@ use crate::ca::trust;
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::nodes::drain::Draining;
 use crate::dispatcher::router::SessionStep;
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 /// The sending half of a session: what was sent, and what it is compared with.
 pub(super) struct Writer<'a> {
@@ -124,7 +124,7 @@ impl<'a> Writer<'a> {
             serving.drop_vitals(node, self.session.id, &gone);
         }
         send_parts(serving, outbound, into_parts(&set, encoded)).await?;
-        while let Some(files) = self.assignments.remaining_files(&*directory.view) {
+        while let Some(files) = self.assignments.remaining_files(&directory.view) {
             // Agents count every set.
             serving.router.lock().record_step(session, serial, Some(files.index));
             send(serving, outbound, ManagerMessage::Assignments(files)).await?;
@@ -142,7 +142,7 @@ impl<'a> Writer<'a> {
         let view = &*directory.view;
         let is_manager = |id: &NodeId| {
             self.managers.iter().any(|manager| manager.node == *id)
-                || view.node(*id).is_some_and(|node| node.manager.is_some())
+                || view.nodes().get(*id).is_some_and(|node| node.manager.is_some())
         };
         let has_manager_changed = dirty.all || dirty.nodes.iter().any(is_manager);
         if has_manager_changed {
@@ -171,12 +171,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Has the node renew its certificate if its role or the cluster's roots have changed.
-    async fn request_renewal(&mut self, outbound: &mut dyn Outbound, view: &dyn ClusterView) -> Result<(), Ended> {
+    async fn request_renewal(&mut self, outbound: &mut dyn Outbound, view: &State) -> Result<(), Ended> {
         let serving = &self.session.serving;
-        let role = view.node(self.session.peer.node).map_or(self.role, |node| trust::certificate_role(&node));
-        let node = view.node(self.session.peer.node);
+        let role = view.nodes().get(self.session.peer.node).map_or(self.role, |node| trust::certificate_role(node));
+        let node = view.nodes().get(self.session.peer.node);
         let needs_renewal =
-            view.cluster().zip(node).is_some_and(|(cluster, node)| self.trust.needs_renewal(&cluster, &node));
+            view.cluster().zip(node).is_some_and(|(cluster, node)| self.trust.needs_renewal(cluster, node));
         if role != self.role || needs_renewal {
             self.role = role;
             send(serving, outbound, ManagerMessage::RenewCertificate { role }).await?;
@@ -185,10 +185,10 @@ impl<'a> Writer<'a> {
     }
 
     /// Informs the node when all others know its next WireGuard key.
-    async fn send_known_key(&mut self, outbound: &mut dyn Outbound, view: &dyn ClusterView) -> Result<(), Ended> {
+    async fn send_known_key(&mut self, outbound: &mut dyn Outbound, view: &State) -> Result<(), Ended> {
         let serving = &self.session.serving;
         let id = self.session.peer.node;
-        let own = view.node(id).and_then(|node| node.description.wireguard.clone());
+        let own = view.nodes().get(id).and_then(|node| node.description.wireguard.clone());
         let Some(next) = own.and_then(|own| own.next).filter(|next| self.key_known.as_ref() != Some(next)) else {
             return Ok(());
         };

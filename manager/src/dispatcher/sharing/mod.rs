@@ -125,16 +125,16 @@ impl Serving {
         let view = self.store.view();
         for fact in &difference.removed {
             match *fact {
-                Fact::Unready(_, task) => self.set_unready(&*view, task, manager, false),
+                Fact::Unready(_, task) => self.set_unready(&view, task, manager, false),
                 Fact::Session(node, _) if !self.has_session(node) => self.lose_measurements(node),
                 _ => {}
             }
         }
         for fact in &difference.added {
             match *fact {
-                Fact::Unready(_, task) => self.set_unready(&*view, task, manager, true),
+                Fact::Unready(_, task) => self.set_unready(&view, task, manager, true),
                 Fact::Routes(node, _) if self.router.lock().others.has_session_at(manager, node) => {
-                    self.hand_over(&*view, node);
+                    self.hand_over(&view, node);
                 }
                 _ => {}
             }

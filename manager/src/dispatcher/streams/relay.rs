@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use skep_core::assignments::TaskFacts;
 use skep_proto::model::session::{OpenStream, TaskVitals};
 use skep_proto::model::traffic::RouteTraffic;
 use skep_proto::model::{NodeId, ServiceId, TaskId};
@@ -61,7 +62,7 @@ impl Vitals for Relay {
         let mut found = BTreeMap::new();
         let mut elsewhere = BTreeMap::<SocketAddr, Vec<TaskId>>::new();
         for &task in tasks {
-            let Some(node) = view.task(task).and_then(|task| task.node) else { continue };
+            let Some(node) = TaskFacts::find(&view, task).and_then(|task| task.node) else { continue };
             match self.dispatcher.manager_of(node) {
                 Some(Whose::Own) => found.extend(self.dispatcher.vitals_on(node, task).map(|vitals| (task, vitals))),
                 Some(Whose::Other(manager)) => elsewhere.entry(manager).or_default().push(task),

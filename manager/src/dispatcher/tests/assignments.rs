@@ -7,10 +7,10 @@ async fn a_session_begins_with_welcome_managers_and_a_complete_set() {
     let w = World::new().await;
     let address = "10.0.0.9:2377".parse().unwrap();
     let manager = Some(node::ManagerMembership { raft_id: 9, address });
-    w.store.put_node(Node { manager, ..node(9) });
-    w.store.put_network(network(3));
-    w.store.put_service(service(5, &[3], None));
-    w.store.put_task(task(1, 5, 1, &[3]));
+    w.log.put_node(Node { manager, ..node(9) });
+    w.log.put_network(network(3));
+    w.log.put_service(service(5, &[3], None));
+    w.log.add_task(task(1, 5, 1, &[3]));
     let mut agent = w.agent(1).await;
     let welcome = Welcome {
         session: 7,
@@ -24,7 +24,7 @@ async fn a_session_begins_with_welcome_managers_and_a_complete_set() {
     let peer = ManagerPeer { node: NodeId(9), address };
     assert_eq!(agent.next().await, Some(ManagerMessage::Managers(vec![peer])));
     let Some(ManagerMessage::Assignments(set)) = agent.next().await else { panic!("no set") };
-    assert!(set.complete && set.index == w.store.read().index);
+    assert!(set.complete && set.index == w.log.view().index());
     let mut state = AgentState::default();
     state.apply(&set);
     assert_eq!(state.tasks.keys().copied().collect::<Vec<_>>(), [TaskId(1001)]);
@@ -37,7 +37,7 @@ async fn a_session_begins_with_welcome_managers_and_a_complete_set() {
 #[tokio::test(start_paused = true)]
 async fn a_routing_mesh_created_by_the_operator_is_sent_to_nodes_without_tasks() {
     let w = World::new().await;
-    w.store.put_network(network(3));
+    w.log.put_network(network(3));
     let mut agent = w.agent(1).await;
     let mut state = AgentState::default();
     state.apply(&agent.set().await);
@@ -46,12 +46,12 @@ async fn a_routing_mesh_created_by_the_operator_is_sent_to_nodes_without_tasks()
     mesh.spec.ingress = true;
     mesh.vni = Some(INGRESS_VNI);
     mesh.spec.driver.options.insert("encrypted".into(), "false".into());
-    w.store.put_network(mesh);
+    w.log.put_network(mesh);
     state.apply(&agent.set().await);
     assert!(state.view.ingress().is_some_and(|mesh| !mesh.encrypted), "{:?}", state.view.networks);
     let mut later = w.agent(2).await;
     assert!(later.set().await.changes.iter().any(|change| matches!(change, AssignmentChange::PutNetwork(_))));
-    w.store.remove_network(NetworkId(4));
+    w.log.remove_network(NetworkId(4));
     state.apply(&agent.set().await);
     assert_eq!(state.view.networks.len(), 0);
 }
@@ -59,42 +59,56 @@ async fn a_routing_mesh_created_by_the_operator_is_sent_to_nodes_without_tasks()
 #[tokio::test(start_paused = true)]
 async fn only_differences_are_sent_and_a_spec_is_sent_once() {
     let w = World::new().await;
-    w.store.put_service(service(5, &[], None));
+    w.log.put_service(service(5, &[], None));
     let mut agent = w.agent(1).await;
     agent.set().await;
-    w.store.put_task(task(1, 5, 1, &[]));
+    w.log.add_task(task(1, 5, 1, &[]));
     let first = agent.set().await;
     assert!(matches!(&first.changes[..], [AssignmentChange::PutSpec(_), AssignmentChange::PutTask(_)]), "{first:?}");
-    w.store.put_task(task(2, 5, 1, &[]));
+    w.log.add_task(task(2, 5, 1, &[]));
     let second = agent.set().await;
     assert!(matches!(&second.changes[..], [AssignmentChange::PutTask(task)] if task.id == TaskId(1002)));
     assert!(!second.complete && second.index > first.index);
     // A task on another node, without a common network, does not concern this node.
-    w.store.put_task(task(3, 5, 2, &[]));
-    w.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    w.log.add_task(task(3, 5, 2, &[]));
+    w.log.set_desired(task_id(1), TaskState::Shutdown);
     let third = agent.set().await;
     assert!(matches!(&third.changes[..], [AssignmentChange::PutTask(task)] if task.desired == TaskState::Shutdown));
-    w.store.remove_task(1);
+    w.log.remove_task(task_id(1));
     assert_eq!(agent.set().await.changes, [AssignmentChange::RemoveTask(TaskId(1001))]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn specs_do_not_accumulate_with_updates_and_a_pruned_one_is_sent_again() {
     let w = World::new().await;
-    w.store.put_service(service(5, &[], None));
-    w.store.put_task(task(1, 5, 1, &[]));
+    w.log.put_service(service(5, &[], None));
+    w.log.add_task(task(1, 5, 1, &[]));
     let mut agent = w.agent(1).await;
     let mut state = AgentState::default();
     state.apply(&agent.set().await);
-    for spec_version in (2..100).chain([2]) {
-        w.store.put_service(Service { spec_version, ..service(5, &[], None) });
-        let id = TaskId(u128::from(spec_version));
-        w.store.put_task(TaskFacts { id, spec_version, ..task(2, 5, 1, &[]) });
+    let update = |number: u64| {
+        let mut updated = service(5, &[], None);
+        updated.spec.task.force_update = number;
+        w.log.put_service(updated);
+    };
+    // A task on the other node keeps the second spec in the store.
+    update(2);
+    w.log.add_task(task(3, 5, 2, &[]));
+    let second_spec = w.log.task(task_id(3)).spec_version;
+    let mut replaced = None;
+    for number in (2..100).chain([2]) {
+        update(number);
+        let id = TaskId(u128::from(number));
+        if let Some(old) = replaced.replace(id) {
+            w.log.remove_task(old);
+        }
+        let spec_version = (number == 2).then_some(second_spec);
+        w.log.add_task(NewTask { id, spec_version, ..task(2, 5, 1, &[]) });
         state.apply(&agent.set().await);
         assert!(state.tasks.contains_key(&id) && state.specs.len() < 20, "{:?}", state.specs.keys());
     }
     // The first task still has its spec, on both sides.
-    w.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    w.log.set_desired(task_id(1), TaskState::Shutdown);
     let last = agent.set().await;
     assert!(matches!(&last.changes[..], [AssignmentChange::PutTask(_)]), "{last:?}");
     state.apply(&last);
@@ -103,12 +117,14 @@ async fn specs_do_not_accumulate_with_updates_and_a_pruned_one_is_sent_again() {
 #[tokio::test(start_paused = true)]
 async fn a_reused_position_removes_the_former_task() {
     let w = World::new().await;
-    w.store.put_service(service(5, &[], None));
-    w.store.put_task(task(1, 5, 1, &[]));
+    w.log.put_service(service(5, &[], None));
+    w.log.add_task(task(1, 5, 1, &[]));
     let mut agent = w.agent(1).await;
     agent.set().await;
-    w.store.remove_task(1);
-    w.store.put_task(TaskFacts { id: TaskId(77), ..task(1, 5, 1, &[]) });
+    let position = w.log.task(task_id(1)).handle;
+    w.log.remove_task(task_id(1));
+    w.log.add_task(NewTask { id: TaskId(77), ..task(1, 5, 1, &[]) });
+    assert_eq!(w.log.task(TaskId(77)).handle, position);
     let set = agent.set().await;
     assert!(
         matches!(&set.changes[..], [AssignmentChange::RemoveTask(TaskId(1001)), AssignmentChange::PutTask(task)] if task.id == TaskId(77)),
@@ -119,26 +135,26 @@ async fn a_reused_position_removes_the_former_task() {
 #[tokio::test(start_paused = true)]
 async fn endpoints_are_sent_from_the_first_task_on_a_network_to_the_last() {
     let w = World::new().await;
-    w.store.put_network(network(3));
-    w.store.put_service(service(5, &[3], None));
-    w.store.put_service(service(6, &[3], None));
-    w.store.put_task(TaskFacts { state: TaskState::Running, ..task(1, 5, 2, &[3]) });
+    w.log.put_network(network(3));
+    w.log.put_service(service(5, &[3], None));
+    w.log.put_service(service(6, &[3], None));
+    w.log.add_task(NewTask { state: TaskState::Running, ..task(1, 5, 2, &[3]) });
     let mut agent = w.agent(1).await;
     let mut state = AgentState::default();
     state.apply(&agent.set().await);
     assert_eq!(state.view, NetworkView { peers: state.view.peers.clone(), ..NetworkView::default() });
-    w.store.put_task(task(2, 6, 1, &[3]));
+    w.log.add_task(task(2, 6, 1, &[3]));
     state.apply(&agent.set().await);
     assert_eq!(state.view.endpoints.keys().copied().collect::<Vec<_>>(), [TaskId(1001), TaskId(1002)]);
     assert!(state.view.endpoints[&TaskId(1001)].serving && !state.view.endpoints[&TaskId(1002)].serving);
     // The other node's task drains, and then ends.
-    w.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    w.log.set_desired(task_id(1), TaskState::Shutdown);
     state.apply(&agent.set().await);
     assert!(!state.view.endpoints[&TaskId(1001)].serving);
-    w.store.change_task(1, |task| task.state = TaskState::Shutdown);
+    w.log.set_state(task_id(1), TaskState::Shutdown);
     state.apply(&agent.set().await);
     assert_eq!(state.view.endpoints.keys().copied().collect::<Vec<_>>(), [TaskId(1002)]);
-    w.store.change_task(2, |task| task.state = TaskState::Complete);
+    w.log.set_state(task_id(2), TaskState::Complete);
     state.apply(&agent.set().await);
     assert_eq!((state.view.networks.len(), state.view.services.len(), state.view.endpoints.len()), (0, 0, 0));
     assert_eq!(state.tasks[&TaskId(1002)].observed, TaskState::Complete);
@@ -147,20 +163,18 @@ async fn endpoints_are_sent_from_the_first_task_on_a_network_to_the_last() {
 #[tokio::test(start_paused = true)]
 async fn every_node_receives_published_services_and_the_endpoints_of_their_tasks() {
     let w = World::new().await;
-    w.store.put_service(service(5, &[], Some(8080)));
+    w.log.put_service(service(5, &[], Some(8080)));
     let mut agent = w.agent(1).await;
     let mut state = AgentState::default();
     state.apply(&agent.set().await);
     assert_eq!(state.view.services[&ServiceId(5)].ports[0].published, Some(8080));
-    w.store.put_task(task(1, 5, 2, &[]));
+    w.log.add_task(task(1, 5, 2, &[]));
     let mesh: std::net::IpAddr = "100.64.2.5".parse().unwrap();
-    w.store.change_task(1, |task| {
-        task.state = TaskState::Running;
-        task.mesh = Some(mesh);
-    });
+    w.log.set_state(task_id(1), TaskState::Running);
+    w.log.set_mesh(task_id(1), mesh);
     state.apply(&agent.set().await);
     assert_eq!(state.view.endpoints[&TaskId(1001)].mesh, Some(mesh));
-    w.store.remove_service(ServiceId(5));
+    w.log.remove_service(ServiceId(5));
     state.apply(&agent.set().await);
     assert_eq!((state.view.services.len(), state.view.endpoints.len()), (0, 0));
 }
@@ -168,21 +182,21 @@ async fn every_node_receives_published_services_and_the_endpoints_of_their_tasks
 #[tokio::test(start_paused = true)]
 async fn connections_from_other_nodes_continue_while_tasks_of_a_removed_service_stop() {
     let w = World::new().await;
-    w.store.put_service(service(5, &[], Some(8080)));
+    w.log.put_service(service(5, &[], Some(8080)));
     let mesh = Some("100.64.0.9".parse().unwrap());
-    w.store.put_task(TaskFacts { state: TaskState::Running, mesh, ..task(1, 5, 2, &[]) });
+    w.log.add_task(NewTask { state: TaskState::Running, mesh, ..task(1, 5, 2, &[]) });
     let mut agent = w.agent(1).await;
     let mut state = AgentState::default();
     state.apply(&agent.set().await);
     assert!(state.view.endpoints[&TaskId(1001)].serving);
-    w.store.put_service(Service { pending_delete: true, ..service(5, &[], Some(8080)) });
-    w.store.change_task(1, |task| task.desired = TaskState::Remove);
+    w.log.put_service(Service { pending_delete: true, ..service(5, &[], Some(8080)) });
+    w.log.set_desired(task_id(1), TaskState::Remove);
     while state.view.endpoints.get(&TaskId(1001)).is_some_and(|endpoint| endpoint.serving) {
         state.apply(&agent.set().await);
     }
     assert!(state.view.services.is_empty(), "the port may belong to another service by now");
     assert_eq!(state.view.endpoints[&TaskId(1001)].mesh, mesh);
-    w.store.change_task(1, |task| task.state = TaskState::Shutdown);
+    w.log.set_state(task_id(1), TaskState::Shutdown);
     state.apply(&agent.set().await);
     assert!(state.view.endpoints.is_empty());
 }
@@ -190,20 +204,20 @@ async fn connections_from_other_nodes_continue_while_tasks_of_a_removed_service_
 #[tokio::test(start_paused = true)]
 async fn a_removed_service_releases_its_name_while_its_tasks_drain() {
     let w = World::new().await;
-    w.store.put_network(network(3));
-    w.store.put_service(service(5, &[3], None));
-    w.store.put_task(TaskFacts { state: TaskState::Running, ..task(1, 5, 2, &[3]) });
-    w.store.put_service(service(6, &[3], None));
-    w.store.put_task(task(2, 6, 1, &[3]));
+    w.log.put_network(network(3));
+    w.log.put_service(service(5, &[3], None));
+    w.log.add_task(NewTask { state: TaskState::Running, ..task(1, 5, 2, &[3]) });
+    w.log.put_service(service(6, &[3], None));
+    w.log.add_task(task(2, 6, 1, &[3]));
     let mut agent = w.agent(1).await;
     let mut state = AgentState::default();
     state.apply(&agent.set().await);
     assert_eq!(state.view.services.len(), 2);
-    w.store.put_service(Service { pending_delete: true, ..service(5, &[3], None) });
+    w.log.put_service(Service { pending_delete: true, ..service(5, &[3], None) });
     state.apply(&agent.set().await);
     assert_eq!(state.view.services.keys().copied().collect::<Vec<_>>(), [ServiceId(6)]);
     assert!(state.view.endpoints.contains_key(&TaskId(1001)));
-    w.store.change_task(1, |task| task.state = TaskState::Shutdown);
+    w.log.set_state(task_id(1), TaskState::Shutdown);
     state.apply(&agent.set().await);
     assert!(!state.view.endpoints.contains_key(&TaskId(1001)));
 }

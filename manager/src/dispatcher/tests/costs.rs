@@ -16,62 +16,75 @@ const GROUP: u32 = 10;
 struct Cost {
     messages: usize,
     bytes: usize,
-    objects_read: usize,
 }
 
 /// Node 1 is the manager, and each node has one task.
 struct Cluster {
-    store: Arc<FakeStore>,
+    log: Arc<Log>,
     leader: LeaderModel,
     sessions: Vec<SessionModel>,
 }
 
 impl Cluster {
     fn new(nodes: u32) -> Self {
-        let store = FakeStore::new();
+        let log = Log::new();
         let manager = Some(ManagerMembership { raft_id: 1, address: LEADER.parse().unwrap() });
-        // One entry, since the store keeps a copy of each version.
-        store.entry(|view| {
-            for number in 1..=nodes {
-                let id = u128::from(number);
-                let group = u128::from(number.div_ceil(GROUP));
-                view.nodes
-                    .insert(NodeId(id), Arc::new(Node { manager: if id == 1 { manager } else { None }, ..node(id) }));
-                view.networks.insert(network(group).id, Arc::new(network(group)));
-                view.tasks.insert(number, TaskFacts { state: TaskState::Running, ..task(number, group, id, &[group]) });
-            }
-            // The same number of digits in both clusters.
-            view.index = 1000;
-            Default::default()
-        });
-        (1..=nodes / GROUP).map(u128::from).for_each(|group| store.put_service(service(group, &[group], None)));
-        let mut leader = LeaderModel::new(&store, FULL_MESH);
+        for group in (1..=nodes / GROUP).map(u128::from) {
+            log.put_network(network(group));
+            log.put_service(service(group, &[group], None));
+        }
+        for number in 1..=nodes {
+            let id = u128::from(number);
+            let group = u128::from(number.div_ceil(GROUP));
+            log.put_node(Node { manager: if id == 1 { manager } else { None }, ..node(id) });
+            log.add_task(NewTask { state: TaskState::Running, ..task(number, group, id, &[group]) });
+        }
+        let mut leader = LeaderModel::new(&log, FULL_MESH);
         let sessions = (1..=nodes).map(|id| leader.connect(id.into(), AgentState::default())).collect();
-        let mut cluster = Self { store, leader, sessions };
+        let mut cluster = Self { log, leader, sessions };
         cluster.cost_of(|_| ());
         cluster
     }
 
-    fn cost_of(&mut self, change: impl FnOnce(&FakeStore)) -> Cost {
-        change(&self.store);
-        let reads = self.store.read().reads;
-        reads.store(0, Ordering::Relaxed);
+    fn cost_of(&mut self, change: impl FnOnce(&Log)) -> Cost {
+        change(&self.log);
         self.leader.route(false);
         let sets: Vec<_> = self.sessions.iter_mut().filter_map(|session| self.leader.step(session)).collect();
         let parts = sets.iter().flat_map(|set| into_messages(&ManagerMessage::Assignments(set.clone())));
         let bytes = parts.map(|part| part.encoded_len()).sum();
-        Cost { messages: sets.len(), bytes, objects_read: reads.load(Ordering::Relaxed) }
+        Cost { messages: sets.len(), bytes }
+    }
+
+    /// Changes each node, service and task outside the first two groups, without reporting their keys. A leader that
+    /// derives one of these objects again then sends more.
+    fn change_other_groups_unnoticed(&mut self) {
+        let nodes = u32::try_from(self.sessions.len()).unwrap();
+        for number in 2 * GROUP + 1..=nodes {
+            let id = u128::from(number);
+            let moved = NodeDescription { data_path: vec![address(5000 + id)], ..description(id) };
+            self.log.put_node(Node { description: moved, ..node(id) });
+            self.log.set_desired(task_id(number), TaskState::Shutdown);
+        }
+        for group in (3..=nodes / GROUP).map(u128::from) {
+            let mut renamed = service(group, &[group], None);
+            renamed.spec.annotations.name = format!("renamed{group}");
+            self.log.put_service(renamed);
+        }
+        self.leader.miss_changes();
     }
 
     /// Of a task, a service and a node.
     fn costs(nodes: u32) -> [Cost; 3] {
         let mut cluster = Self::new(nodes);
         // Beyond 1,000 nodes this one changes the period of heartbeats.
-        cluster.cost_of(|store| store.put_node(node(1999)));
+        cluster.cost_of(|log| log.put_node(node(1999)));
+        cluster.change_other_groups_unnoticed();
+        // The same number of digits in both clusters.
+        cluster.log.skip_to(100_000);
         [
-            cluster.cost_of(|store| store.put_task(TaskFacts { state: TaskState::Running, ..task(2000, 2, 15, &[2]) })),
-            cluster.cost_of(|store| store.put_service(service(2000, &[2], None))),
-            cluster.cost_of(|store| store.put_node(node(2000))),
+            cluster.cost_of(|log| log.add_task(NewTask { state: TaskState::Running, ..task(2000, 2, 15, &[2]) })),
+            cluster.cost_of(|log| log.put_service(service(2000, &[2], None))),
+            cluster.cost_of(|log| log.put_node(node(2000))),
         ]
     }
 }
@@ -84,7 +97,7 @@ fn a_task_a_service_and_a_node_cost_the_same_among_100_and_1000_nodes() {
     assert_eq!([task.messages, service.messages], [GROUP as usize; 2]);
     // In a full mesh each node gets the new peer, and beyond that size only the manager.
     assert_eq!([node.messages, large[2].messages], [100, 1]);
-    assert!(large[2].bytes < node.bytes && large[2].objects_read < 20, "{:?}", large[2]);
+    assert!(large[2].bytes < node.bytes, "{:?}", large[2]);
 }
 
 #[test]
@@ -97,7 +110,7 @@ fn all_nodes_together_send_1000_heartbeats_a_second_at_most() {
 fn all_sessions_learn_of_a_longer_heartbeat_period() {
     let mut cluster = Cluster::new(1000);
     let mut marked_by = |id| {
-        cluster.store.put_node(node(id));
+        cluster.log.put_node(node(id));
         cluster.leader.route(false);
         let marked = cluster.sessions.iter().filter(|session| session.is_marked()).count();
         cluster.cost_of(|_| ());

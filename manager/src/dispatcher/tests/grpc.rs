@@ -29,7 +29,7 @@ struct Cluster {
     net: MemoryNet,
     signer: Signer,
     roots: String,
-    store: Arc<FakeStore>,
+    log: Arc<Log>,
     leader: Manager,
     follower: Manager,
     stop: CancellationToken,
@@ -49,24 +49,24 @@ impl Cluster {
         let root = create_root(id, START).unwrap();
         let signer = Signer::new(id, &root).unwrap();
         let net = MemoryNet::default();
-        let store = FakeStore::new();
+        let log = Log::new();
         let stop = CancellationToken::new();
         let addresses: [SocketAddr; 2] = ["10.0.0.101:2377".parse().unwrap(), "10.0.0.102:2377".parse().unwrap()];
         let make = |n: usize, leadership| {
             let connector =
                 connector(&net, &signer, &root.certificates, NodeRole::Manager, addresses[n].ip().to_string());
-            manager(&net, &store, connector, addresses[n], leadership, &stop)
+            manager(&net, &log, connector, addresses[n], leadership, &stop)
         };
         let leader = make(0, Leadership::Leading { term: 1 });
         let follower = make(1, Leadership::Following { leader: Some(addresses[0]) });
         eventually(|| leader.1.is_leading()).await;
-        Self { net, signer, roots: root.certificates, store, leader: leader.0, follower: follower.0, stop }
+        Self { net, signer, roots: root.certificates, log, leader: leader.0, follower: follower.0, stop }
     }
 
     /// A worker with a record in the store.
     fn worker(&self) -> Connector {
         let connector = connector(&self.net, &self.signer, &self.roots, NodeRole::Worker, "10.0.0.3".into());
-        self.store.put_node(Node { id: connector.live().identity().node, ..super::node(3) });
+        self.log.put_node(Node { id: connector.live().identity().node, ..super::node(3) });
         connector
     }
 
@@ -97,7 +97,7 @@ fn connector(net: &MemoryNet, signer: &Signer, roots: &str, role: NodeRole, from
 
 fn manager(
     net: &MemoryNet,
-    store: &Arc<FakeStore>,
+    log: &Arc<Log>,
     connector: Connector,
     address: SocketAddr,
     leadership: Leadership,
@@ -106,7 +106,8 @@ fn manager(
     let leadership = watch::Sender::new(leadership);
     let links = Arc::new(Links::new(connector.clone(), Arc::new(crate::rpc::fake::MemoryTunnel(None))));
     let dispatcher = Arc::new(Dispatcher::new(
-        store.clone(),
+        log.store.clone(),
+        log.clone(),
         leadership.subscribe(),
         links.clone(),
         Timing::default(),
@@ -118,7 +119,7 @@ fn manager(
         .with(SessionService(dispatcher.clone()).into_server())
         .with(StreamService(streams.clone()).into_server())
         .with(RelayService(dispatcher.clone()).into_server());
-    let server = Server::new(services, connector.live().clone(), Arc::new(StoredRoles(store.clone())));
+    let server = Server::new(services, connector.live().clone(), Arc::new(StoredRoles(log.clone())));
     tokio::spawn(server.run(net.listen(address), stop.clone()));
     let run = dispatcher.clone();
     let until = stop.clone();
@@ -126,11 +127,11 @@ fn manager(
     (Manager { address, streams, relay, _leadership: leadership }, dispatcher)
 }
 
-struct StoredRoles(Arc<FakeStore>);
+struct StoredRoles(Arc<Log>);
 
 impl Roles for StoredRoles {
     fn role(&self, certificate: &Identity) -> Option<NodeRole> {
-        let node = super::super::store_api::ClusterStore::view(&*self.0).node(certificate.node);
+        let node = self.0.view().nodes().get(certificate.node).cloned();
         Some(node.map_or(certificate.role, |node| node.spec.role))
     }
 
@@ -187,8 +188,8 @@ async fn a_node_receives_its_tasks_and_reports_their_statuses() {
     let c = Cluster::new().await;
     let worker = c.worker();
     let node = worker.live().identity().node;
-    c.store.put_service(service(5, &[], None));
-    c.store.put_task(TaskFacts { node: Some(node), ..task(1, 5, 3, &[]) });
+    c.log.put_service(service(5, &[], None));
+    c.log.add_task(NewTask { node, ..task(1, 5, 3, &[]) });
     let mut agent = c.session(&worker).await;
     assert!(matches!(agent.next().await, ManagerMessage::Welcome(_)));
     let ManagerMessage::Assignments(set) = agent.next().await else { panic!("no set") };
@@ -197,7 +198,7 @@ async fn a_node_receives_its_tasks_and_reports_their_statuses() {
     assert_eq!(state.tasks.len(), 1);
     let report = AgentMessage::Statuses(vec![status(1, TaskState::Running)]);
     agent.to_manager.send((&report).into()).await.unwrap();
-    eventually(|| c.store.read().tasks[&1].state == TaskState::Running).await;
+    eventually(|| c.log.task(task_id(1)).state == TaskState::Running).await;
     // Both managers return vitals; the follower asks the leader.
     for manager in [&c.leader, &c.follower] {
         let vitals = manager.relay.vitals(&[TaskId(1001), TaskId(4)]).await;
@@ -210,11 +211,12 @@ async fn a_set_larger_than_a_message_arrives_whole() {
     let c = Cluster::new().await;
     let worker = c.worker();
     let node = worker.live().identity().node;
-    let mut large = service(5, &[], None);
-    large.spec.task.containers = vec![ContainerSpec { env: vec!["x".repeat(200_000); 8], ..ContainerSpec::default() }];
+    let container = ContainerSpec { env: vec!["x".repeat(200_000); 8], ..ContainerSpec::default() };
     for id in 5..10 {
-        c.store.put_service(Service { id: ServiceId(id), ..large.clone() });
-        c.store.put_task(TaskFacts { node: Some(node), ..task(id as u32, id, 3, &[]) });
+        let mut large = service(id, &[], None);
+        large.spec.task.containers = vec![container.clone()];
+        c.log.put_service(large);
+        c.log.add_task(NewTask { node, ..task(id as u32, id, 3, &[]) });
     }
     let mut agent = c.session(&worker).await;
     loop {
@@ -372,7 +374,7 @@ async fn a_worker_may_not_relay() {
 async fn a_manager_that_was_demoted_while_it_was_away_is_asked_to_renew_its_certificate() {
     let c = Cluster::new().await;
     let former = connector(&c.net, &c.signer, &c.roots, NodeRole::Manager, "10.0.0.3".into());
-    c.store.put_node(Node { id: former.live().identity().node, ..super::node(3) });
+    c.log.put_node(Node { id: former.live().identity().node, ..super::node(3) });
     let mut agent = c.session(&former).await;
     let request =
         async { while agent.next().await != (ManagerMessage::RenewCertificate { role: NodeRole::Worker }) {} };

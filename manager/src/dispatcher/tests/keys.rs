@@ -12,15 +12,14 @@ fn key(id: u8, next: Option<[u8; 32]>) -> Option<WireGuard> {
 
 /// Node 1 has a session and announces its next key. Node 2 has been down since the dispatcher started.
 async fn world() -> (World, FakeAgent) {
-    let store = FakeStore::new();
+    let log = Log::new();
     // No heartbeat is due in the time of the test.
-    store.change_cluster(|cluster| cluster.spec.heartbeat_period = Duration::from_secs(24 * 3600));
+    log.change_cluster(|cluster| cluster.spec.heartbeat_period = Duration::from_secs(24 * 3600));
     let changing = NodeDescription { wireguard: key(1, Some(NEXT)), ..description(1) };
-    store.put_node(Node { description: changing.clone(), ..node(1) });
+    log.put_node(Node { description: changing.clone(), ..node(1) });
     let down = NodeDescription { wireguard: key(2, None), ..description(2) };
-    let meta = Meta { updated_at: Timestamp(7), ..Meta::default() };
-    store.put_node(Node { state: NodeState::Down, description: down, meta, ..node(2) });
-    let world = World::with(store).await;
+    log.put_node(Node { state: NodeState::Down, description: down, ..node(2) });
+    let world = World::with(log).await;
     let agent = world.connect(1, NodeRole::Worker);
     agent.send(AgentMessage::Hello(Hello { description: changing, ..Hello::default() })).await;
     (world, agent)
@@ -47,6 +46,6 @@ async fn a_key_does_not_wait_for_a_removed_node() {
     let (world, mut agent) = world().await;
     agent.set().await;
     assert!(timeout(Duration::from_secs(3600), waited(&mut agent)).await.is_err(), "it waits for node 2");
-    world.store.remove_node(NodeId(2));
+    world.log.remove_node(NodeId(2));
     assert!(waited(&mut agent).await < Duration::from_secs(1));
 }

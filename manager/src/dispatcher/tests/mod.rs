@@ -11,33 +11,37 @@ use tokio::sync::watch;
 use tokio::time::{Instant, advance, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::agent::{FakeAgent, assemble};
+use self::log::{Log, START};
 use self::managers::FakeManagers;
-use super::fake::*;
-use super::store_api::TaskFacts;
+use self::objects::*;
 use super::*;
 
+mod agent;
 mod assignments;
 mod costs;
 mod files;
 mod grpc;
 mod keys;
 mod large;
+pub(super) mod log;
 mod managers;
 mod model;
 mod nodes;
+pub(super) mod objects;
 mod properties;
+mod records;
 mod sessions;
 mod sharing;
 mod silence;
 mod statuses;
-mod store_adapter;
 
 const N1: NodeId = NodeId(1);
 const LEADER: &str = "10.0.0.9:2377";
 
 /// A manager that leads, and the ready nodes 1 and 2.
 struct World {
-    store: Arc<FakeStore>,
+    log: Arc<Log>,
     dispatcher: Arc<Dispatcher>,
     leadership: watch::Sender<Leadership>,
     stop: CancellationToken,
@@ -45,27 +49,28 @@ struct World {
 
 impl World {
     async fn new() -> Self {
-        let store = FakeStore::new();
-        store.put_node(node(1));
-        store.put_node(node(2));
-        Self::with(store).await
+        let log = Log::new();
+        log.put_node(node(1));
+        log.put_node(node(2));
+        Self::with(log).await
     }
 
-    async fn with(store: Arc<FakeStore>) -> Self {
-        let world = Self::start(store, Leadership::Leading { term: 1 }, FakeManagers::alone(), Timing::default());
+    async fn with(log: Arc<Log>) -> Self {
+        let world = Self::start(log, Leadership::Leading { term: 1 }, FakeManagers::alone(), Timing::default());
         eventually(|| world.dispatcher.is_leading()).await;
         world
     }
 
-    fn start(store: Arc<FakeStore>, leadership: Leadership, managers: Arc<FakeManagers>, timing: Timing) -> Self {
+    fn start(log: Arc<Log>, leadership: Leadership, managers: Arc<FakeManagers>, timing: Timing) -> Self {
         let leadership = watch::Sender::new(leadership);
-        let clock = clocks_at(Timestamp(7));
-        let dispatcher = Arc::new(Dispatcher::new(store.clone(), leadership.subscribe(), managers, timing, clock));
+        let clock = clocks_at(START);
+        let dispatcher =
+            Arc::new(Dispatcher::new(log.store.clone(), log.clone(), leadership.subscribe(), managers, timing, clock));
         let stop = CancellationToken::new();
         let run = dispatcher.clone();
         let until = stop.clone();
         tokio::spawn(async move { run.run(until).await });
-        Self { store, dispatcher, leadership, stop }
+        Self { log, dispatcher, leadership, stop }
     }
 
     fn connect(&self, node: u128, role: NodeRole) -> FakeAgent {
@@ -84,12 +89,11 @@ impl World {
     }
 
     fn statuses(&self) -> Vec<Vec<(TaskId, TaskState)>> {
-        let batches = self.store.batches.lock();
-        batches.iter().map(|batch| batch.iter().map(|u| (u.task, u.status.state)).collect()).collect()
+        self.log.statuses.lock().clone()
     }
 
     fn node_states(&self) -> Vec<(NodeId, NodeState)> {
-        self.store.node_changes.lock().iter().map(|change| (change.node, change.state)).collect()
+        self.log.node_records.lock().iter().map(|node| (node.id, node.state)).collect()
     }
 }
 
@@ -105,7 +109,7 @@ fn hello(node: u128) -> AgentMessage {
 
 fn status(task: u32, state: TaskState) -> StatusReport {
     StatusReport {
-        task: TaskId(1000 + u128::from(task)),
+        task: task_id(task),
         status: TaskStatus::new(state, Timestamp(1)),
         vitals: TaskVitals { pid: task, ..TaskVitals::default() },
         mesh: None,
@@ -157,10 +161,12 @@ impl AgentState {
                 AssignmentChange::RemoveEndpoint(id) => assert!(self.view.endpoints.remove(&id).is_some()),
                 AssignmentChange::PutFile(file) => drop(self.files.insert(file.id, file.content)),
                 AssignmentChange::RemoveFile(id) => assert!(self.files.remove(&id).is_some()),
-                AssignmentChange::SetVolumes(_) => unreachable!("the fake store has no volumes"),
+                AssignmentChange::SetVolumes(_) => unreachable!("these tests create no volumes"),
                 AssignmentChange::Gateway(_)
                 | AssignmentChange::PutNamespace(_)
-                | AssignmentChange::RemoveNamespace(_) => unreachable!("the fake store has no documents"),
+                | AssignmentChange::RemoveNamespace(_) => {
+                    unreachable!("these tests create no routes and no namespaces")
+                }
             }
         }
         if set.prune_specs {

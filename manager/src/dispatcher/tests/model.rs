@@ -4,16 +4,17 @@ use futures_util::FutureExt;
 use skep_wire::convert::into_parts;
 
 use super::*;
+use crate::dispatcher::changes::Changes;
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::nodes::readiness::Unready;
 use crate::dispatcher::router::{ChangeRouter, SessionId};
 use crate::dispatcher::session::assignments::{AssignmentSet, Outgoing};
 use crate::dispatcher::session::dirty::DirtyCell;
-use crate::dispatcher::store_api::{Changes, ClusterWatch};
+use crate::store::Watch;
 
 pub struct LeaderModel {
     pub router: ChangeRouter,
-    watch: Box<dyn ClusterWatch>,
+    watch: Watch,
     sessions: u64,
 }
 
@@ -26,8 +27,8 @@ pub struct SessionModel {
 }
 
 impl LeaderModel {
-    pub fn new(store: &FakeStore, full_mesh: usize) -> Self {
-        let (view, watch) = store.watch();
+    pub fn new(log: &Log, full_mesh: usize) -> Self {
+        let (view, watch) = log.store.view_and_watch();
         let (directory, update) = Directory::new(view, full_mesh, &Unready::default());
         Self { router: ChangeRouter::new(directory, update), watch, sessions: 0 }
     }
@@ -35,10 +36,15 @@ impl LeaderModel {
     /// Publishes the store's changes. `is_behind`: their keys are unknown.
     pub fn route(&mut self, is_behind: bool) {
         let Some((view, changes)) = self.watch.next().now_or_never().flatten() else { return };
-        let changes = if is_behind { Changes::All } else { changes };
+        let changes = if is_behind { Changes::All } else { Changes::new(&view, &changes) };
         let mut directory = Directory::clone(&self.router.directory());
         let update = directory.update(view, &changes, &Unready::default());
         self.router.publish(directory, &changes, update);
+    }
+
+    /// Drops the keys of the store's changes, so that the leader finds the changes only in objects that it reads again.
+    pub fn miss_changes(&mut self) {
+        self.watch.next().now_or_never();
     }
 
     /// A session of an agent that has `state`.
@@ -57,8 +63,8 @@ impl LeaderModel {
     }
 
     /// What a node without any state is sent.
-    pub fn fresh(store: &FakeStore, full_mesh: usize, node: u128) -> AgentState {
-        let mut leader = Self::new(store, full_mesh);
+    pub fn fresh(log: &Log, full_mesh: usize, node: u128) -> AgentState {
+        let mut leader = Self::new(log, full_mesh);
         let mut session = leader.connect(node, AgentState::default());
         leader.step(&mut session).expect("the first set is always sent");
         session.state

@@ -17,7 +17,7 @@ async fn a_node_is_down_after_three_missed_heartbeats_and_heartbeats_need_no_pro
     while agent.next().await.is_some() {}
     assert_eq!(silent.elapsed().as_secs(), 6);
     eventually(|| w.node_states().contains(&(N1, NodeState::Down))).await;
-    assert_eq!(w.store.node_changes.lock().last().unwrap().message, "heartbeat failure");
+    assert_eq!(w.log.node_records.lock().last().unwrap().message, "heartbeat failure");
     // It connects again.
     let mut agent = w.agent(1).await;
     agent.set().await;
@@ -26,13 +26,13 @@ async fn a_node_is_down_after_three_missed_heartbeats_and_heartbeats_need_no_pro
 
 #[tokio::test(start_paused = true)]
 async fn a_changed_heartbeat_period_is_sent_and_determines_the_deadline() {
-    let store = FakeStore::new();
-    store.put_node(node(1));
-    let w = World::with(store).await;
+    let log = Log::new();
+    log.put_node(node(1));
+    let w = World::with(log).await;
     let mut agent = w.agent(1).await;
     agent.set().await;
     let period = Duration::from_secs(10);
-    w.store.change_cluster(|cluster| cluster.spec.heartbeat_period = period);
+    w.log.change_cluster(|cluster| cluster.spec.heartbeat_period = period);
     let sent = agent.next().await;
     assert!(matches!(&sent, Some(ManagerMessage::Welcome(welcome)) if welcome.heartbeat == period), "{sent:?}");
     let silent = Instant::now();
@@ -56,9 +56,9 @@ async fn a_disconnected_node_is_not_down_at_once() {
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_adds_a_grace_period_before_nodes_are_down() {
     let begun = Instant::now();
-    let store = FakeStore::new();
-    store.put_node(node(1));
-    let w = World::with(store).await;
+    let log = Log::new();
+    log.put_node(node(1));
+    let w = World::with(log).await;
     eventually(|| w.node_states() == [(N1, NodeState::Down)]).await;
     // The grace period and three heartbeats.
     assert_eq!(begun.elapsed().as_secs(), 11);
@@ -96,8 +96,8 @@ async fn a_changed_description_of_a_node_is_recorded() {
     assert_eq!(w.node_states(), [], "the record was correct already");
     let bigger = NodeDescription { memory: 1 << 30, ..description(1) };
     agent.send(AgentMessage::Describe(bigger.clone())).await;
-    eventually(|| w.store.read().nodes[&N1].description == bigger).await;
+    eventually(|| w.log.node(N1).description == bigger).await;
     // Its record becomes down although it has a session: the session marks it ready again.
-    w.store.put_node(Node { state: NodeState::Down, description: bigger, ..node(1) });
-    eventually(|| w.store.read().nodes[&N1].state == NodeState::Ready).await;
+    w.log.put_node(Node { state: NodeState::Down, description: bigger, ..node(1) });
+    eventually(|| w.log.node(N1).state == NodeState::Ready).await;
 }

@@ -15,7 +15,7 @@ const TASK: TaskId = TaskId(1001);
 /// The managers 101 to 103, of which the first leads, and the workers 1 and 2. Task 1 runs on node 1, behind a published
 /// port.
 struct Cluster {
-    store: Arc<FakeStore>,
+    log: Arc<Log>,
     net: Arc<FakeNet>,
     managers: Vec<World>,
 }
@@ -46,16 +46,16 @@ fn with_key(id: u8, next: Option<[u8; 32]>) -> NodeDescription {
 
 impl Cluster {
     async fn new() -> Self {
-        let store = FakeStore::new();
+        let log = Log::new();
         let net = Arc::<FakeNet>::default();
-        (1..=2).for_each(|id| store.put_node(node(id)));
-        store.put_service(service(5, &[], Some(8080)));
-        store.put_task(TaskFacts { state: TaskState::Running, mesh: Some(address(66)), ..task(1, 5, 1, &[]) });
+        (1..=2).for_each(|id| log.put_node(node(id)));
+        log.put_service(service(5, &[], Some(8080)));
+        log.add_task(NewTask { state: TaskState::Running, mesh: Some(address(66)), ..task(1, 5, 1, &[]) });
         let start = |number: usize| {
             let id = 101 + number as u128;
             let membership = ManagerMembership { raft_id: 1, address: at(number) };
             // Their own agents are left out.
-            store.put_node(Node { manager: Some(membership), state: NodeState::Down, ..node(id) });
+            log.put_node(Node { manager: Some(membership), state: NodeState::Down, ..node(id) });
             let leadership = if number == 0 {
                 Leadership::Leading { term: 1 }
             } else {
@@ -63,13 +63,13 @@ impl Cluster {
             };
             let others = FakeManagers(NodeId(id), net.clone());
             let timing = Timing { unshared_nodes: 4, ..Timing::default() };
-            let world = World::start(store.clone(), leadership, Arc::new(others), timing);
+            let world = World::start(log.clone(), leadership, Arc::new(others), timing);
             net.dispatchers.lock().insert(at(number), world.dispatcher.clone());
             world
         };
         let managers = (0..3).map(start).collect();
         sleep(SECOND).await;
-        Self { store, net, managers }
+        Self { log, net, managers }
     }
 
     async fn worker(&self, node: u128, manager: usize) -> Worker {
@@ -203,7 +203,7 @@ async fn a_stop_waits_for_the_nodes_of_other_managers() {
     let owner = cluster.worker(1, 1).await;
     let other = cluster.worker(2, 2).await;
     other.acknowledges.send_replace(false);
-    cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    cluster.log.set_desired(task_id(1), TaskState::Shutdown);
     sleep(2 * SECOND).await;
     assert!(!other.routes_to_task() && !owner.must_stop_task());
     other.acknowledges.send_replace(true);
@@ -217,15 +217,16 @@ async fn a_stop_waits_for_the_routes_to_a_task_that_is_not_ready() {
         let cluster = Cluster::new().await;
         let mut web = service(5, &[], Some(8080));
         web.spec.task.restarts_in_place = true;
-        cluster.store.put_service(web);
-        cluster.store.change_task(1, |task| task.state = state);
+        cluster.log.put_service(web);
+        cluster.log.remove_task(TASK);
+        cluster.log.add_task(NewTask { state, mesh: Some(address(66)), ..task(1, 5, 1, &[]) });
         let owner = cluster.worker(1, 1).await;
         let other = cluster.worker(2, 2).await;
         let report = StatusReport { unready: true, mesh: Some(address(66)), ..status(1, state) };
         owner.send(AgentMessage::Statuses(vec![report])).await;
         assert!(!other.routes_to_task() && other.seen.borrow().state.view.endpoints[&TASK].is_starting);
         other.acknowledges.send_replace(false);
-        cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+        cluster.log.set_desired(task_id(1), TaskState::Shutdown);
         // The clock is paused. Waiting for the stop would prove nothing: it comes after three seconds in any case.
         sleep(2 * SECOND).await;
         assert!(!owner.must_stop_task(), "{state:?}");
@@ -241,7 +242,7 @@ async fn a_stop_waits_for_the_nodes_of_a_lost_manager_until_they_have_another() 
     let owner = cluster.worker(1, 1).await;
     let _other = cluster.worker(2, 2).await;
     cluster.kill(2).await;
-    cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    cluster.log.set_desired(task_id(1), TaskState::Shutdown);
     sleep(2 * SECOND).await;
     assert!(!owner.must_stop_task());
     let other = cluster.worker(2, 0).await;
@@ -256,7 +257,7 @@ async fn a_manager_gives_up_a_node_that_has_moved() {
     former.acknowledges.send_replace(false);
     let _moved = cluster.worker(2, 2).await;
     assert!(!former.has_session());
-    cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    cluster.log.set_desired(task_id(1), TaskState::Shutdown);
     sleep(SECOND / 10).await;
     assert!(owner.must_stop_task());
 }
@@ -267,9 +268,9 @@ async fn a_manager_does_not_retry_the_statuses_of_a_node_that_has_moved() {
     let report = |host| {
         AgentMessage::Statuses(vec![StatusReport { mesh: Some(address(host)), ..status(1, TaskState::Running) }])
     };
-    cluster.store.refuses.store(true, Ordering::SeqCst);
+    cluster.log.refuses.store(true, Ordering::SeqCst);
     cluster.worker(1, 1).await.send(report(67)).await;
-    cluster.store.refuses.store(false, Ordering::SeqCst);
+    cluster.log.refuses.store(false, Ordering::SeqCst);
     let moved = cluster.worker(1, 2).await;
     moved.send(report(68)).await;
     // Nothing must happen when the retry is due. The clock is paused.
@@ -323,7 +324,7 @@ async fn a_manager_with_too_many_sessions_redirects_a_node_once() {
     let cluster = Cluster::new().await;
     let mut workers = Vec::new();
     for id in 1..=18 {
-        cluster.store.put_node(node(id));
+        cluster.log.put_node(node(id));
         workers.push(cluster.worker(id, 0).await);
     }
     let redirects: Vec<_> = workers.iter().filter_map(|worker| worker.seen.borrow().redirect).collect();
@@ -337,7 +338,7 @@ async fn the_leader_takes_all_sessions_when_the_cluster_becomes_small() {
     let worker = cluster.worker(1, 1).await;
     let _other = cluster.worker(2, 0).await;
     sleep(60 * SECOND).await;
-    cluster.store.remove_node(NodeId(2));
+    cluster.log.remove_node(NodeId(2));
     eventually(|| !worker.has_session()).await;
     assert_eq!(cluster.worker(1, 2).await.seen.borrow().redirect, Some(at(0)));
     assert_eq!(cluster.down(), []);

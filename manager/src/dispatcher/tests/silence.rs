@@ -13,11 +13,11 @@ const HEARTBEAT: AgentMessage = AgentMessage::Heartbeat { at: Timestamp(0) };
 
 /// A leader with that many nodes, which have WireGuard keys.
 async fn cluster(nodes: u128) -> (World, Arc<FakeNet>) {
-    let store = FakeStore::new();
+    let log = Log::new();
     let net = Arc::<FakeNet>::default();
-    (1..=nodes).for_each(|id| store.put_node(Node { description: described(id), ..node(id) }));
+    (1..=nodes).for_each(|id| log.put_node(Node { description: described(id), ..node(id) }));
     let managers = Arc::new(FakeManagers(NodeId(100), net.clone()));
-    let w = World::start(store, Leadership::Leading { term: 1 }, managers, Timing::default());
+    let w = World::start(log, Leadership::Leading { term: 1 }, managers, Timing::default());
     eventually(|| w.dispatcher.is_leading()).await;
     (w, net)
 }
@@ -36,7 +36,7 @@ impl World {
     }
 
     fn state(&self, id: u128) -> NodeState {
-        self.store.read().nodes[&NodeId(id)].state
+        self.log.node(NodeId(id)).state
     }
 
     async fn next_term(&self) {
@@ -56,10 +56,10 @@ impl World {
     }
 
     /// A task of a service with a published port.
-    fn run(&self, handle: u32, on: u128) {
-        self.store.put_service(service(5, &[], Some(80)));
-        let mesh = Some(address(60 + u128::from(handle)));
-        self.store.put_task(TaskFacts { state: TaskState::Running, mesh, ..task(handle, 5, on, &[]) });
+    fn run(&self, slot: u32, on: u128) {
+        self.log.put_service(service(5, &[], Some(80)));
+        let mesh = Some(address(60 + u128::from(slot)));
+        self.log.add_task(NewTask { state: TaskState::Running, mesh, ..task(slot, 5, on, &[]) });
     }
 }
 
@@ -113,7 +113,7 @@ async fn a_node_that_fell_silent_just_after_a_lost_one_is_not_ready_for_its_task
 async fn nodes_that_fail_together_are_doubted_once_and_end_as_down_although_the_doubts_are_written_late() {
     let (w, _) = cluster(7).await;
     let agents = join_all((1..=7).map(|id| w.keyed_agent(id))).await;
-    w.store.delays_doubts.store(true, Ordering::SeqCst);
+    w.log.delays_doubts.store(true, Ordering::SeqCst);
     let beats = agents.iter().zip(0..).map(async |(agent, i)| {
         sleep(Duration::from_millis(400 * i)).await;
         beat(agent, if i < 3 { 20 } else { 60 }).await;
@@ -138,7 +138,7 @@ async fn short_terms_do_not_hide_a_dead_node() {
 async fn restored_managers_wait_a_minute_for_a_silent_node() {
     let (w, _) = cluster(2).await;
     beat(&w.keyed_agent(1).await, 7).await;
-    w.store.mark_as_restored();
+    w.log.mark_as_restored();
     w.next_term().await;
     let agent = w.keyed_agent(1).await;
     beat(&agent, 55).await;
@@ -151,7 +151,7 @@ async fn restored_managers_wait_a_minute_for_a_silent_node() {
 async fn a_new_leader_waits_a_minute_for_a_node_of_an_outdated_release() {
     let (w, _) = cluster(2).await;
     let description = NodeDescription { engine_version: "0.5.0".into(), ..described(2) };
-    w.store.put_node(Node { description, ..node(2) });
+    w.log.put_node(Node { description, ..node(2) });
     w.next_term().await;
     let agent = w.keyed_agent(1).await;
     beat(&agent, 55).await;
@@ -171,7 +171,7 @@ async fn a_task_on_a_lost_node_keeps_its_traffic_while_its_host_answers_or_no_ot
     net.reaches.lock().clear();
     beat(&w.keyed_agent(1).await, 5).await;
     assert_eq!(w.serving(1).await, [1001]);
-    w.store.change_task(1, |task| task.state = TaskState::Failed);
+    w.log.set_state(task_id(1), TaskState::Failed);
     assert_eq!(w.serving(1).await, [1002]);
 }
 
@@ -196,13 +196,13 @@ async fn an_unready_task_stays_withdrawn_under_the_next_leader_until_its_node_re
 #[tokio::test(start_paused = true)]
 async fn an_unknown_node_learns_why_it_is_refused_and_so_does_the_operator() {
     let (w, _) = cluster(1).await;
-    w.store.put_node(Node { description: described(100), ..node(100) });
+    w.log.put_node(Node { description: described(100), ..node(100) });
     let answer = w.agent(7).await.next().await;
     assert!(
         matches!(&answer, Some(ManagerMessage::Dismissed { reason }) if reason.contains("swarm leave")),
         "{answer:?}"
     );
     beat(&w.keyed_agent(100).await, 1).await;
-    let problems = w.store.read().nodes[&NodeId(100)].description.problems().to_vec();
+    let problems = w.log.node(NodeId(100)).description.problems().to_vec();
     assert!(problems.len() == 1 && problems[0].seen.contains(&address(7).to_string()), "{problems:?}");
 }
