@@ -27,49 +27,56 @@ use crate::error::ApiError;
 /// For answers that are not JSON, and for the lines of logs.
 const TEXT: &str = "text";
 
-/// What a viewer may read, with the type of the answer. `*` is one part of a path.
-const READABLE: [(&str, &str); 41] = [
-    ("_ping", TEXT),
-    ("version", "Version"),
-    ("info", "Info"),
-    ("events", "Event"),
-    ("metrics", TEXT),
-    ("system/df", "DiskUsage"),
-    ("containers/json", "ContainerSummary"),
-    ("containers/*/json", "Container"),
-    ("containers/*/logs", TEXT),
-    ("containers/*/stats", "@all"),
-    ("containers/*/top", "Processes"),
-    ("images/json", "ImageSummary"),
-    ("images/*/json", "Image"),
-    ("images/*/history", "Layer"),
-    ("networks", "Network"),
-    ("networks/*", "Network"),
-    ("volumes", "Volumes"),
-    ("volumes/*", "Volume"),
-    ("swarm", "Swarm"),
-    ("nodes", "Node"),
-    ("nodes/*", "Node"),
-    ("services", "Service"),
-    ("services/*", "Service"),
-    ("services/*/logs", TEXT),
-    ("tasks", "Task"),
-    ("tasks/*", "Task"),
-    ("tasks/*/logs", TEXT),
-    ("configs", "Config"),
-    ("configs/*", "Config"),
-    ("secrets", "Secret"),
-    ("secrets/*", "Secret"),
-    ("plugins", "Plugin"),
-    ("skep/top", "@all"),
-    ("skep/routes", "@all"),
-    ("skep/follows", "Following"),
-    ("skep/previews/*", "@all"),
-    ("skep/doctor", "@all"),
-    ("skep/logs", TEXT),
-    ("skep/failures", "TaskFailures"),
-    ("skep/load", "@all"),
-    ("skep/changes", "@all"),
+/// A route that a viewer may read.
+struct Readable {
+    /// `*` is one part of the path.
+    path: &'static str,
+    /// The type of the answer.
+    answer: &'static str,
+}
+
+const READABLE: [Readable; 41] = [
+    Readable { path: "_ping", answer: TEXT },
+    Readable { path: "version", answer: "Version" },
+    Readable { path: "info", answer: "Info" },
+    Readable { path: "events", answer: "Event" },
+    Readable { path: "metrics", answer: TEXT },
+    Readable { path: "system/df", answer: "DiskUsage" },
+    Readable { path: "containers/json", answer: "ContainerSummary" },
+    Readable { path: "containers/*/json", answer: "Container" },
+    Readable { path: "containers/*/logs", answer: TEXT },
+    Readable { path: "containers/*/stats", answer: "@all" },
+    Readable { path: "containers/*/top", answer: "Processes" },
+    Readable { path: "images/json", answer: "ImageSummary" },
+    Readable { path: "images/*/json", answer: "Image" },
+    Readable { path: "images/*/history", answer: "Layer" },
+    Readable { path: "networks", answer: "Network" },
+    Readable { path: "networks/*", answer: "Network" },
+    Readable { path: "volumes", answer: "Volumes" },
+    Readable { path: "volumes/*", answer: "Volume" },
+    Readable { path: "swarm", answer: "Swarm" },
+    Readable { path: "nodes", answer: "Node" },
+    Readable { path: "nodes/*", answer: "Node" },
+    Readable { path: "services", answer: "Service" },
+    Readable { path: "services/*", answer: "Service" },
+    Readable { path: "services/*/logs", answer: TEXT },
+    Readable { path: "tasks", answer: "Task" },
+    Readable { path: "tasks/*", answer: "Task" },
+    Readable { path: "tasks/*/logs", answer: TEXT },
+    Readable { path: "configs", answer: "Config" },
+    Readable { path: "configs/*", answer: "Config" },
+    Readable { path: "secrets", answer: "Secret" },
+    Readable { path: "secrets/*", answer: "Secret" },
+    Readable { path: "plugins", answer: "Plugin" },
+    Readable { path: "skep/top", answer: "@all" },
+    Readable { path: "skep/routes", answer: "@all" },
+    Readable { path: "skep/follows", answer: "Following" },
+    Readable { path: "skep/previews/*", answer: "@all" },
+    Readable { path: "skep/doctor", answer: "@all" },
+    Readable { path: "skep/logs", answer: TEXT },
+    Readable { path: "skep/failures", answer: "TaskFailures" },
+    Readable { path: "skep/load", answer: "@all" },
+    Readable { path: "skep/changes", answer: "@all" },
 ];
 
 /// Options of ps(1) that show no environment, and have the command in the last column.
@@ -100,9 +107,9 @@ pub fn read_only(inner: Router) -> Router {
 
 /// The type of the answer, or the part of a message that explains the refusal.
 fn admit(method: &Method, uri: &Uri) -> Result<&'static str, &'static str> {
-    let (route, answer) = route(method, uri.path()).ok_or("")?;
+    let route = route(method, uri.path()).ok_or("")?;
     for (key, value) in url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
-        match (route, key.to_ascii_lowercase().as_str()) {
+        match (route.path, key.to_ascii_lowercase().as_str()) {
             ("containers/*/top", "ps_args") if !PS_OPTIONS.contains(&value.trim()) => {
                 return Err(", and passes only options such as -ef and aux to ps");
             }
@@ -112,14 +119,14 @@ fn admit(method: &Method, uri: &Uri) -> Result<&'static str, &'static str> {
             _ => {}
         }
     }
-    Ok(answer)
+    Ok(route.answer)
 }
 
-fn route(method: &Method, path: &str) -> Option<(&'static str, &'static str)> {
+fn route(method: &Method, path: &str) -> Option<Readable> {
     let path = split_version(path).map_or(path, |(_, rest)| rest).trim_matches('/');
     let parts: Vec<&str> = path.split('/').collect();
-    let matches = |(allowed, _): &(&str, &str)| {
-        let allowed: Vec<&str> = allowed.split('/').collect();
+    let matches = |readable: &Readable| {
+        let allowed: Vec<&str> = readable.path.split('/').collect();
         // Names of images have slashes.
         if let (["images", "*", last], ["images", .., own]) = (&allowed[..], &parts[..]) {
             return parts.len() > 2 && last == own;
@@ -189,8 +196,8 @@ mod tests {
 
     #[test]
     fn every_answer_has_a_list_of_fields() {
-        for (route, answer) in READABLE {
-            assert!(answer == TEXT || skep_docker_json::visible::is_rule(answer), "{route}");
+        for Readable { path, answer } in READABLE {
+            assert!(answer == TEXT || skep_docker_json::visible::is_rule(answer), "{path}");
         }
     }
 }

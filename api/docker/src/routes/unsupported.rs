@@ -6,33 +6,37 @@ use axum::routing::{any, get};
 
 use crate::error::ApiError;
 
-/// Path and missing feature.
-const MISSING: [(&str, &str); 4] = [
-    ("/plugins/pull", "installing plugins"),
-    ("/plugins/create", "installing plugins"),
-    ("/plugins/privileges", "installing plugins"),
-    ("/debug/vars", "debugging by HTTP"),
+struct Missing {
+    path: &'static str,
+    feature: &'static str,
+}
+
+const MISSING: [Missing; 4] = [
+    Missing { path: "/plugins/pull", feature: "installing plugins" },
+    Missing { path: "/plugins/create", feature: "installing plugins" },
+    Missing { path: "/plugins/privileges", feature: "installing plugins" },
+    Missing { path: "/debug/vars", feature: "debugging by HTTP" },
 ];
 
 pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let mut router = Router::new().route("/plugins", get(no_plugins)).route("/plugins/{*rest}", any(no_such_plugin));
-    for (path, thing) in MISSING {
-        router = router.route(path, any(move || async move { ApiError::not_supported(thing) }));
+    for Missing { path, feature } in MISSING {
+        router = router.route(path, any(move || async move { ApiError::not_supported(feature) }));
     }
     router
 }
 
 /// Missing routes below `/containers/{id}`.
-const MISSING_FOR_CONTAINERS: [(&str, &str); 3] = [
-    ("/containers/{id}/checkpoints", "checkpoints"),
-    ("/containers/{id}/checkpoints/{checkpoint}", "checkpoints"),
-    ("/containers/{id}/copy", "copying files from containers"),
+const MISSING_FOR_CONTAINERS: [Missing; 3] = [
+    Missing { path: "/containers/{id}/checkpoints", feature: "checkpoints" },
+    Missing { path: "/containers/{id}/checkpoints/{checkpoint}", feature: "checkpoints" },
+    Missing { path: "/containers/{id}/copy", feature: "copying files from containers" },
 ];
 
 pub(crate) fn container_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let mut router = Router::new();
-    for (path, thing) in MISSING_FOR_CONTAINERS {
-        router = router.route(path, any(move || async move { ApiError::not_supported(thing) }));
+    for Missing { path, feature } in MISSING_FOR_CONTAINERS {
+        router = router.route(path, any(move || async move { ApiError::not_supported(feature) }));
     }
     router
 }

@@ -16,18 +16,28 @@ use tower::ServiceExt;
 
 use crate::fake::World;
 
-/// Intended differences: the end of a value's path, and the reason.
-const INTENDED: [(&str, &str); 10] = [
-    (".Endpoint.Spec", "dockerd fills it in later, and only for a service with a network"),
-    (".Endpoint.VirtualIPs", "the routing mesh needs none"),
-    (".DefaultAddrPool", "skep always shows the pool; dockerd does unless the request to init had an empty list"),
-    (".Dispatcher.HeartbeatPeriod", "skep uses 2 s, to detect a lost node within 6 s"),
-    (".CAConfig.ForceRotate", "the exchanges that rotate the root are not replayed"),
-    (".Privileges", "unset fields are not null, and those that skep lacks are absent"),
-    (".RollbackConfig.Monitor", "skep shows the default of 5 s when none is given"),
-    (".UpdateConfig.Monitor", "as above"),
-    (".UpdateStatus", "the progress of an update depends on time"),
-    (".JobStatus.JobIteration.Index", "skep numbers iterations by the version of the spec"),
+/// Intended differences: the end of a value's path, below its reason.
+const INTENDED: [&str; 10] = [
+    // dockerd fills it in later, and only for a service with a network
+    ".Endpoint.Spec",
+    // the routing mesh needs none
+    ".Endpoint.VirtualIPs",
+    // skep always shows the pool; dockerd does unless the request to init had an empty list
+    ".DefaultAddrPool",
+    // skep uses 2 s, to detect a lost node within 6 s
+    ".Dispatcher.HeartbeatPeriod",
+    // the exchanges that rotate the root are not replayed
+    ".CAConfig.ForceRotate",
+    // unset fields are not null, and those that skep lacks are absent
+    ".Privileges",
+    // skep shows the default of 5 s when none is given
+    ".RollbackConfig.Monitor",
+    // as above
+    ".UpdateConfig.Monitor",
+    // the progress of an update depends on time
+    ".UpdateStatus",
+    // skep numbers iterations by the version of the spec
+    ".JobStatus.JobIteration.Index",
 ];
 
 /// Values that must only have the recorded type.
@@ -67,6 +77,12 @@ struct Replay {
     differences: Vec<Difference>,
 }
 
+struct Answer {
+    status: u16,
+    content_type: String,
+    body: Vec<u8>,
+}
+
 impl Replay {
     fn of(world: &Arc<World>) -> Self {
         Self { router: world.router(), ids: BTreeMap::new(), compared: 0, differences: Vec::new() }
@@ -76,7 +92,7 @@ impl Replay {
         self.ids.iter().fold(text.to_owned(), |text, (theirs, ours)| text.replace(theirs, ours))
     }
 
-    async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, String, Vec<u8>) {
+    async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Answer {
         let client = ("user-agent", "Docker-Client/20.10.24+dfsg1 (linux)");
         let mut request = http::Request::builder().method(method).uri(path).header(client.0, client.1);
         let body = match body {
@@ -88,15 +104,15 @@ impl Replay {
         };
         let response = self.router.clone().oneshot(request.body(body).unwrap()).await.unwrap();
         let status = response.status().as_u16();
-        let kind = response.headers().get("content-type").map_or("", |v| v.to_str().unwrap()).to_owned();
-        let bytes = axum::body::to_bytes(response.into_body(), 1 << 24).await.unwrap().to_vec();
-        (status, kind, bytes)
+        let content_type = response.headers().get("content-type").map_or("", |v| v.to_str().unwrap()).to_owned();
+        let body = axum::body::to_bytes(response.into_body(), 1 << 24).await.unwrap().to_vec();
+        Answer { status, content_type, body }
     }
 
     /// Replaces the version in an update by the object's current one.
     async fn at_current_version(&self, path: &str) -> String {
         let Some((object, query)) = path.split_once("/update?") else { return path.to_owned() };
-        let (_, _, body) = self.send("GET", object, None).await;
+        let body = self.send("GET", object, None).await.body;
         let current: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
         let version = current["Version"]["Index"].as_u64().unwrap_or(0);
         let query: Vec<_> = query
@@ -111,7 +127,7 @@ impl Replay {
         let path = recorded["path"].as_str().unwrap();
         let path = self.at_current_version(&self.translate(path)).await;
         let body = recorded["req_body"].get("json");
-        let (status, kind, bytes) = self.send(method, &path, body).await;
+        let Answer { status, content_type: kind, body: bytes } = self.send(method, &path, body).await;
         let at = format!("{command:.40} | {method} {path:.90}");
         self.compared += 1;
         if recorded["status"].as_u64() != Some(status.into()) {
@@ -212,7 +228,7 @@ fn compare_keys(path: &str, theirs: &Value, ours: &Value, found: &mut Vec<Differ
         let at = format!("{path}.{key}");
         match b.get(key) {
             Some(ours) => compare_keys(&at, theirs, ours, found),
-            None if PARTS_OF_DOCKERD.contains(&key.as_str()) || INTENDED.iter().any(|(end, _)| at.ends_with(end)) => {}
+            None if PARTS_OF_DOCKERD.contains(&key.as_str()) || INTENDED.iter().any(|end| at.ends_with(end)) => {}
             None => found.push(format!("{at} is missing, it was recorded as {theirs:.80}")),
         }
     }
@@ -223,7 +239,7 @@ fn compare_keys(path: &str, theirs: &Value, ours: &Value, found: &mut Vec<Differ
 
 fn compare(path: &str, theirs: &Value, ours: &Value, tasks: bool, found: &mut Vec<Difference>) {
     let leaf = path.rsplit('.').next().unwrap_or("");
-    if INTENDED.iter().any(|(end, _)| path.ends_with(end)) {
+    if INTENDED.iter().any(|end| path.ends_with(end)) {
         return;
     }
     // Recorded after dockerd rolled the service back by itself. Fake tasks do not fail.
@@ -245,14 +261,14 @@ fn compare(path: &str, theirs: &Value, ours: &Value, tasks: bool, found: &mut Ve
                 }
                 match b.get(key) {
                     Some(ours) => compare(&format!("{path}.{key}"), theirs, ours, tasks, found),
-                    None if INTENDED.iter().any(|(end, _)| format!("{path}.{key}").ends_with(end)) => {}
+                    None if INTENDED.iter().any(|end| format!("{path}.{key}").ends_with(end)) => {}
                     None => found.push(format!("{path}.{key} is missing, it was recorded as {theirs:.80}")),
                 }
             }
             for key in b.keys().filter(|key| !a.contains_key(*key)) {
                 let at = format!("{path}.{key}");
                 let running = tasks && ["NodeID"].contains(&key.as_str());
-                if !running && !INTENDED.iter().any(|(end, _)| at.ends_with(end)) {
+                if !running && !INTENDED.iter().any(|end| at.ends_with(end)) {
                     found.push(format!("{at} was not recorded: {:.80}", b[key]));
                 }
             }
@@ -471,7 +487,8 @@ async fn without_a_cluster_requests_fail_with_dockers_messages() {
         ("GET", "/v1.41/services?filters={", 400, "invalid filter"),
     ];
     for (method, path, status, message) in cases {
-        let (got, kind, body) = replay.send(method, &path.replace('{', "%7B"), None).await;
+        let Answer { status: got, content_type: kind, body } =
+            replay.send(method, &path.replace('{', "%7B"), None).await;
         let body: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!((got, kind.as_str()), (status, "application/json"), "{path}");
         let text = body["message"].as_str().unwrap();
@@ -503,7 +520,7 @@ async fn unsupported_and_invalid_settings_of_a_spec_are_named() {
         (serde_json::json!({"Mounts": 7}), 400, "invalid JSON: invalid type"),
     ];
     for (extra, status, message) in cases {
-        let (got, _, body) = replay.send("POST", "/services/create", Some(&spec(extra))).await;
+        let Answer { status: got, body, .. } = replay.send("POST", "/services/create", Some(&spec(extra))).await;
         let text = String::from_utf8(body).unwrap();
         assert!(got == status && text.contains(message), "{got} {text}");
     }

@@ -40,11 +40,18 @@ pub struct Peers {
     /// Peers of every node: the managers, the nodes with a folder for backups, and one node of each [`Kind`].
     pub anchors: PeerMap,
     managers: OrdMap<NodeId, SocketAddr>,
-    /// Ordered by index within a kind, so that a new node seldom replaces an anchor.
-    kinds: OrdSet<(Kind, u16, NodeId)>,
+    candidates: OrdSet<Candidate>,
     keys: OrdSet<(Key, NodeId)>,
     serial: u32,
     full_mesh: usize,
+}
+
+/// A node that may be the anchor of its kind. Ordered by index within a kind, so that a new node seldom replaces an anchor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    kind: Kind,
+    index: u16,
+    node: NodeId,
 }
 
 /// The IP versions of a node and of its tasks, as three bits. Nodes derive the MTU from the kinds of their peers, and
@@ -124,11 +131,11 @@ impl Peers {
 
     fn set(&mut self, id: NodeId, new: Option<Peer>) {
         if let Some(old) = self.all.remove(&id) {
-            self.kinds.remove(&(kind(&old.peer), old.peer.index, id));
+            self.candidates.remove(&Candidate { kind: kind(&old.peer), index: old.peer.index, node: id });
         }
         let Some(peer) = new else { return };
         self.serial = self.serial.wrapping_add(1);
-        self.kinds.insert((kind(&peer), peer.index, id));
+        self.candidates.insert(Candidate { kind: kind(&peer), index: peer.index, node: id });
         let encoded = encode_change(&AssignmentChange::PutPeer(peer.clone()));
         self.all.insert(id, Arc::new(SharedPeer { serial: self.serial, peer, encoded }));
     }
@@ -144,8 +151,9 @@ impl Peers {
         let mut anchors: PeerMap = self.managers.keys().copied().chain(folders).filter_map(with_peer).collect();
         for wanted in 0..KINDS {
             if anchors.values().all(|anchor| kind(&anchor.peer) != wanted) {
-                let first = self.kinds.range((wanted, 0, NodeId(0))..(wanted + 1, 0, NodeId(0))).next();
-                anchors.extend(first.and_then(|(.., id)| with_peer(*id)));
+                let lowest = |kind| Candidate { kind, index: 0, node: NodeId(0) };
+                let first = self.candidates.range(lowest(wanted)..lowest(wanted + 1)).next();
+                anchors.extend(first.and_then(|first| with_peer(first.node)));
             }
         }
         anchors

@@ -9,8 +9,9 @@ use skep_proto::model::node::NodeProblem;
 
 /// Name of the check that finds a copy of a node.
 pub const IDENTITY: &str = "identity";
-/// Differences of clocks for a warning and for a failure. A smaller one may be the delay of a heartbeat.
-const SKEW: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+/// The difference of clocks for a warning. A smaller one may be the delay of a heartbeat.
+const WARNING_SKEW: Duration = Duration::from_secs(10);
+const FAILURE_SKEW: Duration = Duration::from_secs(60);
 
 /// `sent` is the node's clock in a heartbeat that was received at `now`; `copy` is the address of a refused host.
 pub fn problems(sent: Timestamp, now: Timestamp, copy: Option<IpAddr>) -> Vec<NodeProblem> {
@@ -29,8 +30,8 @@ fn clock(sent: Timestamp, now: Timestamp) -> Option<Check> {
     let seen = format!("its clock is {} s {direction} the leader's", skew.as_secs());
     let advice = "synchronise the clocks (timedatectl set-ntp true): certificates and schedules depend on them";
     match skew {
-        _ if sent == Timestamp(0) || skew < SKEW.0 => None,
-        _ if skew < SKEW.1 => Some(Check::warning("clock", seen, advice)),
+        _ if sent == Timestamp(0) || skew < WARNING_SKEW => None,
+        _ if skew < FAILURE_SKEW => Some(Check::warning("clock", seen, advice)),
         _ => Some(Check::failed("clock", seen, advice)),
     }
 }

@@ -13,8 +13,10 @@ use super::congestion::Congestion;
 use super::liveness::{Deadlines, Return};
 use crate::rpc::tunnel::Reach;
 
-/// How long the leader suspects itself when most other nodes are silent, and when all are.
-const SUSPICION: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(300));
+/// How long the leader suspects itself when most other nodes are silent.
+const MOST_SILENT_SUSPICION: Duration = Duration::from_secs(60);
+/// The same when all are silent.
+const ALL_SILENT_SUSPICION: Duration = Duration::from_secs(300);
 /// How long a daemon that has announced its restart may be away.
 const RESTART: Duration = Duration::from_secs(60);
 
@@ -102,7 +104,7 @@ impl Silence {
 
     /// Judges a node that has no excuse, after a probe. A doubtful one gets `grace` more.
     pub fn judge(&mut self, node: NodeId, reach: Reach, census: Census, now: Instant, grace: Duration) -> Verdict {
-        let limit = if census.silent == census.all { SUSPICION.1 } else { SUSPICION.0 };
+        let limit = if census.silent == census.all { ALL_SILENT_SUSPICION } else { MOST_SILENT_SUSPICION };
         // A host that answers without its daemon shows that the fault is not the leader's.
         let suspects_itself = reach != Reach::Host
             && census.is_mostly_silent()

@@ -92,7 +92,7 @@ impl SentEndpoints {
         self.networks.clone_from(wanted.networks);
 
         let common = if wanted.is_hub { &directory.peers.all } else { &directory.peers.anchors };
-        for (old, new) in self.common.diff(common).map(sides) {
+        for Sides { old, new } in self.common.diff(common).map(sides) {
             comparison.replace_peer(old, new);
         }
         self.common = common.clone();
@@ -180,14 +180,20 @@ fn pairs(
         let added = new.by_handle.iter().filter(|(handle, _)| !old.by_handle.contains_key(*handle));
         added.for_each(|(_, new)| visit(None, Some(new)));
     } else {
-        old.by_handle.diff(&new.by_handle).map(sides).for_each(|(old, new)| visit(old, new));
+        old.by_handle.diff(&new.by_handle).map(sides).for_each(|Sides { old, new }| visit(old, new));
     }
 }
 
-fn sides<'a, K, V>(item: DiffItem<'a, 'a, K, V>) -> (Option<&'a V>, Option<&'a V>) {
+/// The value of a key in two versions of a map.
+struct Sides<'a, V> {
+    old: Option<&'a V>,
+    new: Option<&'a V>,
+}
+
+fn sides<'a, K, V>(item: DiffItem<'a, 'a, K, V>) -> Sides<'a, V> {
     match item {
-        DiffItem::Add(_, new) => (None, Some(new)),
-        DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
-        DiffItem::Remove(_, old) => (Some(old), None),
+        DiffItem::Add(_, new) => Sides { old: None, new: Some(new) },
+        DiffItem::Update { old: (_, old), new: (_, new) } => Sides { old: Some(old), new: Some(new) },
+        DiffItem::Remove(_, old) => Sides { old: Some(old), new: None },
     }
 }

@@ -10,8 +10,10 @@ use super::facts::{Difference, Fact, Facts, Report};
 use crate::dispatcher::directory::Key;
 use crate::dispatcher::nodes::routing::Released;
 
-/// By how many sessions, and by which part, a manager may exceed the one with the fewest before it redirects nodes.
-const SURPLUS: (usize, usize) = (16, 4);
+/// By how many sessions a manager may exceed the one with the fewest before it redirects nodes.
+const SURPLUS_SESSIONS: usize = 16;
+/// It may also exceed that manager by this part of its sessions: a quarter.
+const SURPLUS_DIVISOR: usize = 4;
 
 #[derive(Debug, Default)]
 pub struct Others {
@@ -73,9 +75,8 @@ impl Others {
 
     /// The manager with the fewest sessions, if it has far fewer than `own`.
     pub fn less_loaded(&self, own: usize) -> Option<SocketAddr> {
-        let (sessions, part) = SURPLUS;
         let least = self.managers.values().min_by_key(|other| other.sessions)?;
-        (own > least.sessions + least.sessions / part + sessions).then_some(least.address)
+        (own > least.sessions + least.sessions / SURPLUS_DIVISOR + SURPLUS_SESSIONS).then_some(least.address)
     }
 
     pub fn has_session_at(&self, manager: NodeId, node: NodeId) -> bool {
