@@ -18,7 +18,7 @@ use skep_wire::convert::encode_change;
 
 use super::Update;
 use crate::dispatcher::session::derive;
-use crate::dispatcher::store_api::ClusterView;
+use crate::store::State;
 
 /// A public key of WireGuard.
 pub type Key = [u8; 32];
@@ -40,11 +40,18 @@ pub struct Peers {
     /// Peers of every node: the managers, the nodes with a folder for backups, and one node of each [`Kind`].
     pub anchors: PeerMap,
     managers: OrdMap<NodeId, SocketAddr>,
-    /// Ordered by index within a kind, so that a new node seldom replaces an anchor.
-    kinds: OrdSet<(Kind, u16, NodeId)>,
+    candidates: OrdSet<Candidate>,
     keys: OrdSet<(Key, NodeId)>,
     serial: u32,
     full_mesh: usize,
+}
+
+/// A node that may be the anchor of its kind. Ordered by index within a kind, so that a new node seldom replaces an anchor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    kind: Kind,
+    index: u16,
+    node: NodeId,
 }
 
 /// The IP versions of a node and of its tasks, as three bits. Nodes derive the MTU from the kinds of their peers, and
@@ -75,7 +82,7 @@ impl Peers {
     /// Reads `nodes` again. Returns those that changed as peers.
     pub(super) fn update(
         &mut self,
-        [before, view]: [&dyn ClusterView; 2],
+        [before, view]: [&State; 2],
         nodes: &BTreeSet<NodeId>,
         has_cluster_changed: bool,
         update: &mut Update,
@@ -83,16 +90,16 @@ impl Peers {
         let was_full_mesh = self.is_full_mesh();
         let mut changed = BTreeSet::new();
         for &id in nodes {
-            let node = view.node(id);
-            self.update_keys(id, before.node(id).as_deref(), node.as_deref());
-            let membership = node.as_ref().and_then(|node| node.manager);
+            let node = view.nodes().get(id);
+            self.update_keys(id, before.nodes().get(id).map(Arc::as_ref), node.map(Arc::as_ref));
+            let membership = node.and_then(|node| node.manager);
             let was_manager = self.managers.remove(&id).is_some();
             self.managers.extend(membership.map(|membership| (id, membership.address)));
             if was_manager || membership.is_some() {
                 update.common_nodes.push(id);
             }
             let old = self.all.get(&id).map(|old| &old.peer);
-            let new = node.and_then(|node| derive::peer(&node));
+            let new = node.and_then(|node| derive::peer(node));
             if old != new.as_ref() {
                 let next = |peer: Option<&Peer>| peer?.wireguard.as_ref()?.next;
                 if next(old) != next(new.as_ref()) {
@@ -124,16 +131,16 @@ impl Peers {
 
     fn set(&mut self, id: NodeId, new: Option<Peer>) {
         if let Some(old) = self.all.remove(&id) {
-            self.kinds.remove(&(kind(&old.peer), old.peer.index, id));
+            self.candidates.remove(&Candidate { kind: kind(&old.peer), index: old.peer.index, node: id });
         }
         let Some(peer) = new else { return };
         self.serial = self.serial.wrapping_add(1);
-        self.kinds.insert((kind(&peer), peer.index, id));
+        self.candidates.insert(Candidate { kind: kind(&peer), index: peer.index, node: id });
         let encoded = encode_change(&AssignmentChange::PutPeer(peer.clone()));
         self.all.insert(id, Arc::new(SharedPeer { serial: self.serial, peer, encoded }));
     }
 
-    fn choose_anchors(&self, view: &dyn ClusterView) -> PeerMap {
+    fn choose_anchors(&self, view: &State) -> PeerMap {
         let cluster = view.cluster();
         let targets = cluster.iter().flat_map(|cluster| &cluster.backup_targets);
         let folders = targets.filter_map(|target| match &target.place {
@@ -144,8 +151,9 @@ impl Peers {
         let mut anchors: PeerMap = self.managers.keys().copied().chain(folders).filter_map(with_peer).collect();
         for wanted in 0..KINDS {
             if anchors.values().all(|anchor| kind(&anchor.peer) != wanted) {
-                let first = self.kinds.range((wanted, 0, NodeId(0))..(wanted + 1, 0, NodeId(0))).next();
-                anchors.extend(first.and_then(|(.., id)| with_peer(*id)));
+                let lowest = |kind| Candidate { kind, index: 0, node: NodeId(0) };
+                let first = self.candidates.range(lowest(wanted)..lowest(wanted + 1)).next();
+                anchors.extend(first.and_then(|first| with_peer(first.node)));
             }
         }
         anchors
