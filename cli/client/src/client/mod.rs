@@ -160,6 +160,12 @@ impl Client {
         collect(self.open(method, path, &[], whole(body.unwrap_or_default())).await?).await
     }
 
+    /// Whether the daemon is of a release before 0.7.0.
+    pub async fn is_daemon_earlier(&self) -> anyhow::Result<bool> {
+        let answer = self.open(Method::GET, "/_ping", &[], whole(Bytes::new())).await?;
+        Ok(version::is_earlier(answer.headers()))
+    }
+
     /// GET of a JSON value.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         parse(&self.call(Method::GET, path, None).await?)

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::plan::{Loss, Refusal};
+use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::wanted::Wanted;
 
 use crate::apply::History;
@@ -45,6 +46,37 @@ pub fn shared_storage(wanted: &Wanted, state: &View) -> Result<Vec<Loss>, Unread
         }
     }
     Ok(all)
+}
+
+/// Refuses an environment that would be sent the data which production has written into the client's directory. It
+/// needs the mounts as the files have them, so it runs before the storage is resolved.
+///
+/// # Errors
+/// If production's document cannot be read.
+pub fn production_data(wanted: &Wanted, state: &View) -> Result<Option<Refusal>, Unreadable> {
+    let Some(checkout) = &wanted.checkout else { return Ok(None) };
+    let Some(production) = &checkout.production else { return Ok(None) };
+    // Another machine has other files at the same path.
+    if checkout.identity.is_none() {
+        return Ok(None);
+    }
+    let mounts = wanted.services.values().flat_map(|spec| spec.mounts());
+    let written: BTreeSet<&str> =
+        mounts.filter(|mount| !mount.read_only).filter_map(|mount| mount.host_path()).collect();
+    for storage in stack_storage::known(state, production)?.entries {
+        if let StorageKind::NodePath { path, .. } = &storage.kind
+            && written.contains(path.as_str())
+            && checkout.paths.values().any(|own| own.absolute == *path)
+        {
+            let message = format!(
+                "production keeps its data in {} of this directory, so {} cannot start with that folder: apply it \
+                 from another checkout, or mount something else in its own Compose file",
+                storage.name, wanted.name
+            );
+            return Ok(Some(Refusal { about: wanted.name.clone(), message }));
+        }
+    }
+    Ok(None)
 }
 
 /// Refuses an apply whose different env files would replace all hosts of the stack. The usual cause is `--env-file

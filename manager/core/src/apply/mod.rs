@@ -41,6 +41,7 @@ use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
 pub use self::change::{ApplyChange, Object, Outdated, Restore, digest, successors};
+pub use self::environments::production_data;
 pub use self::facts::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
 pub use self::files::{File, FileContent, files};
 pub use self::history::History;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use skep_core::view::View;
 use skep_manifest::reader::is_stack_name;
 use skep_proto::model::kube::namespace::dns_label;
+use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::checkout::Checkout;
 
 use crate::pins::OpenImages;
 use crate::pulls::{self, Due};
@@ -29,7 +31,7 @@ pub(super) struct Admitted {
 }
 
 impl Stacks {
-    /// Breaks with the refusals of secrets that cannot be opened.
+    /// Breaks with the refusals of secrets that cannot be opened, or of a folder with production's data.
     pub(super) async fn admit(&self, request: Request) -> Result<ControlFlow<Answer, Admitted>, StackError> {
         let limit = self.limit.clone();
         self.compute(move |state| admit(request, limit.as_ref(), state)).await
@@ -45,6 +47,9 @@ fn admit(
     if let Some(limit) = limit {
         limit.check_stack(&request.wanted.name)?;
     }
+    if let Some(refusal) = keep_from_production(&mut request.wanted, limit, state)? {
+        return Ok(Break(Answer { refusals: vec![refusal], ..Answer::default() }));
+    }
     previews::shape(&mut request, state)?;
     if let Some(sources) = &mut request.wanted.sources {
         sources.is_limited |= limit.is_some();
@@ -57,6 +62,26 @@ fn admit(
     let open_images = OpenImages::of(&request, &revisions, state);
     let due_pulls = pulls::due(&request, state);
     Ok(Continue(Admitted { request, revisions, open_images, due_pulls, omissions }))
+}
+
+/// An environment never mounts the project's folders on a node, and is not sent what production has written there.
+fn keep_from_production(
+    wanted: &mut Wanted,
+    limit: Option<&StackLimit>,
+    state: &View,
+) -> Result<Option<Refusal>, StackError> {
+    let Some(Checkout { production: Some(production), identity: Some(_), .. }) = &wanted.checkout else {
+        return Ok(None);
+    };
+    // The refusal names production's storage.
+    if let Some(limit) = limit {
+        limit.check_stack(production)?;
+    }
+    let refusal = skep_core::apply::production_data(wanted, state)?;
+    if let Some(checkout) = &mut wanted.checkout {
+        checkout.identity = None;
+    }
+    Ok(refusal)
 }
 
 /// Checks what the readers of files guarantee, since any program may send a request.
@@ -84,4 +109,48 @@ pub fn check(request: &Request) -> Result<(), StackError> {
         return invalid(format!("the spec of {name} must have {name} as its Name"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::document::Stored;
+    use skep_proto::model::stack::Stack;
+    use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
+    use skep_proto::model::stack::wanted::checkout::FileIdentity;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    const IDENTITY: Option<FileIdentity> = Some(FileIdentity { device: 1, inode: 2 });
+
+    /// Production has its data in `./db` of the directory from which staging is applied.
+    fn admit_staging(mount: &str, identity: Option<FileIdentity>) -> ControlFlow<Answer, Admitted> {
+        let mut cluster = Cluster::new();
+        let kind = StorageKind::NodePath { path: "/db".into(), node: None };
+        let folder =
+            Storage { name: "./db".into(), kind, origin: Origin::Containers, mounts: [].into(), is_replaced: false };
+        let mut production = Stack::new("shop");
+        production.storage.entries.push(folder);
+        cluster.put(&Stack::path("shop"), production.content());
+        cluster.stack = "shop-staging";
+        let mut request = cluster.request(&format!("services: {{db: {{image: x, volumes: ['{mount}']}}}}"));
+        let checkout = request.wanted.checkout.as_mut().unwrap();
+        checkout.production = Some("shop".into());
+        checkout.identity = identity;
+        admit(request, None, &cluster.state()).unwrap()
+    }
+
+    #[test]
+    fn an_environment_is_not_sent_the_data_of_production() {
+        let Break(answer) = admit_staging("./db:/data", IDENTITY) else { panic!("it is admitted") };
+        assert!(answer.refusals[0].message.starts_with("production keeps its data in ./db"));
+        assert!(admit_staging("./db:/data:ro", IDENTITY).is_continue());
+        assert!(admit_staging("./db:/data", None).is_continue(), "from another machine");
+    }
+
+    #[test]
+    fn an_environment_does_not_mount_the_directory_of_its_client() {
+        let Continue(admitted) = admit_staging("./other:/data", IDENTITY) else { panic!("it is refused") };
+        assert_eq!(admitted.request.wanted.checkout.unwrap().identity, None);
+    }
 }

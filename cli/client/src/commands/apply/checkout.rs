@@ -3,14 +3,12 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use skep_manifest::Stack;
-use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::wanted::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
-use skep_stack::inventory::Listed;
 
 use super::files::digests;
-use crate::client::{Client, Endpoint, encode};
+use crate::client::{Client, Endpoint};
 
 /// A read-only folder of a node with more than this stays there, with its services: it is a library, not configuration.
 const LARGE_BYTES: u64 = 64 << 20;
@@ -38,25 +36,16 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
     imports.iter().try_for_each(|given| add_import(checkout, given).with_context(|| format!("--import {given}")))
 }
 
-/// An environment never mounts the project's folders on a node, and must not be sent what production has written there.
-pub async fn keep_apart(stack: &mut Stack, production: &str, client: &Client) -> anyhow::Result<()> {
-    let Some(checkout) = stack.checkout.as_mut().filter(|checkout| checkout.identity.is_some()) else { return Ok(()) };
-    checkout.identity = None;
-    let listed: Vec<Listed> = client.get(&format!("/skep/stacks/{}/storage", encode(production))).await?;
-    let written =
-        stack.parts.services.iter().flat_map(|service| service.spec.mounts()).filter(|mount| !mount.read_only);
-    let written: Vec<_> = written.filter_map(|mount| mount.host_path()).collect();
-    for Listed { storage, .. } in &listed {
-        if let StorageKind::NodePath { path, .. } = &storage.kind
-            && checkout.paths.values().any(|own| own.absolute == *path && written.contains(&path.as_str()))
-        {
-            anyhow::bail!(
-                "production keeps its data in {} of this directory, so {} cannot start with that folder: apply it \
-                 from another checkout, or mount something else in its own Compose file",
-                storage.name,
-                stack.name
-            );
-        }
+/// Says that the files are those of an environment. The manager then keeps it out of production's folders.
+pub async fn name_production(stack: &mut Stack, production: String, client: &Client) -> anyhow::Result<()> {
+    let Some(checkout) = &mut stack.checkout else { return Ok(()) };
+    checkout.production = Some(production);
+    if checkout.identity.is_some() && client.is_daemon_earlier().await? {
+        bail!(
+            "this machine's daemon runs an earlier release, which would mount production's folders in {}; nothing \
+             was changed: upgrade and restart the daemon, or use the `skep` of its release",
+            stack.name
+        );
     }
     Ok(())
 }

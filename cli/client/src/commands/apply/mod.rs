@@ -284,7 +284,7 @@ async fn read(
     if let Some(production) = given.production(&stack.name)
         && !inputs.is_of_repository()
     {
-        checkout::keep_apart(&mut stack, &production, client).await?;
+        checkout::name_production(&mut stack, production, client).await?;
     }
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
         stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);

@@ -18,6 +18,9 @@ pub struct Checkout {
     /// The node that sees the same directory. The manager finds that out.
     #[serde(skip)]
     pub node: Option<NodeId>,
+    /// For an environment, the stack of its project's production. Both are applied from this directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub production: Option<String>,
     /// The services of the Compose files, by their names in the cluster.
     pub services: BTreeMap<String, ServiceMounts>,
     /// By [`RelativeMount::path`](crate::model::service_storage::RelativeMount::path).
