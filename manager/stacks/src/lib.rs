@@ -40,6 +40,7 @@ mod tests;
 mod transactions;
 mod unattended;
 pub mod unsettled;
+mod variables;
 
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
@@ -60,6 +61,7 @@ pub use stacks::Stacks;
 pub use storage::backups::{empty_starts, empty_volumes};
 pub use takeover::Takeovers;
 pub use unattended::Unattended;
+pub use variables::{VariablesAnswer, VariablesOutcome, VariablesRequest};
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.
 pub const MAX_REQUEST_BYTES: usize = 128 << 20;

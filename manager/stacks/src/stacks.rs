@@ -22,6 +22,7 @@ use crate::release::{self, ReleaseStatus, StoredRelease};
 use crate::{Answer, ExportFormat, Progress, Request, Revision, Rollback, StackError, StackLimit};
 
 /// The stacks of the cluster, as one manager serves them.
+#[derive(Clone)]
 pub struct Stacks {
     pub(crate) documents: Arc<dyn Documents>,
     /// Looks for backups of new volumes.
@@ -154,6 +155,16 @@ impl Stacks {
     /// What the cluster adds to the stack's Compose files.
     pub async fn values(&self, stack: &str) -> Result<crate::settings::Values, StackError> {
         crate::settings::values(&*self.documents.current_state().await?, stack)
+    }
+
+    /// For a request whose user has named an environment. An ordinary stack may have the name that it would get.
+    pub async fn check_environment(&self, stack: &str) -> Result<(), StackError> {
+        let revisions = self.revisions(stack).await?;
+        if revisions.last().is_some_and(|last| last.wanted.environment().is_none()) {
+            let text = format!("the stack {stack} is no environment: give the stack's name, and omit -e");
+            return Err(StackError::Invalid(text));
+        }
+        Ok(())
     }
 
     /// The apply that gives the stack's services its stored variables.

@@ -3,21 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use parking_lot::Mutex;
+use skep_control::Documents;
+use skep_control::state::Followed;
 use skep_core::apply::{History, Remarks, Takeover};
 use skep_core::stacks::{Action, Draft, StackPlanner, Step};
 use skep_core::view::View;
 use skep_core::world::World;
+use skep_io::thread::Workers;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_proto::ControlError;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Prune};
-use skep_proto::model::{Service, TaskState};
+use skep_proto::model::{Document, DocumentId, Service, TaskState, Version};
 
 use crate::apply::decide::{Decision, plan};
 use crate::release::StoredRelease;
 use crate::transactions::Transactions;
-use crate::{Answer, Releases, Request, Rollback, StackError};
+use crate::{Answer, Releases, Request, Rollback, StackError, Stacks};
 
 pub const STACK: &str = "demo";
 
@@ -188,5 +194,75 @@ impl Cluster {
                 self.world.settle();
             }
         }
+    }
+}
+
+/// A [`Cluster`] as the store of asynchronous calls.
+pub struct SharedCluster {
+    pub cluster: Mutex<Cluster>,
+    /// The number of writes so far, with the failed one.
+    pub writes: Mutex<usize>,
+    failover: Option<Failover>,
+}
+
+/// The leader dies during a write, which ends with a timeout.
+#[derive(Debug, Clone, Copy)]
+pub struct Failover {
+    /// The first write has the number 1.
+    pub write: usize,
+    pub takes_effect: bool,
+}
+
+impl SharedCluster {
+    pub fn of(cluster: Cluster) -> Arc<Self> {
+        Self::with_failover(cluster, None)
+    }
+
+    pub fn with_failover(cluster: Cluster, failover: Option<Failover>) -> Arc<Self> {
+        Arc::new(Self { cluster: Mutex::new(cluster), writes: Mutex::new(0), failover })
+    }
+
+    pub fn stacks(self: &Arc<Self>) -> Stacks {
+        Stacks::on(self.clone(), None, Workers::INLINE)
+    }
+
+    pub fn write(&self, step: Step) -> Result<(), ControlError> {
+        let mut writes = self.writes.lock();
+        *writes += 1;
+        let failover = self.failover.filter(|failover| failover.write == *writes);
+        if failover.is_none_or(|failover| failover.takes_effect) {
+            self.cluster.lock().execute(step.into())?;
+        }
+        if failover.is_some() { Err(ControlError::Timeout) } else { Ok(()) }
+    }
+}
+
+#[async_trait]
+impl Documents for SharedCluster {
+    fn state(&self) -> Arc<View> {
+        self.cluster.lock().state()
+    }
+
+    async fn current_state(&self) -> Result<Arc<View>, ControlError> {
+        Ok(self.state())
+    }
+
+    fn follow(&self) -> Followed {
+        Followed { state: self.state(), changes: futures_util::stream::empty().boxed() }
+    }
+
+    async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError> {
+        let Document { path, content, .. } = document;
+        let stored = self.state().document(&path);
+        self.write(Step::Put(Draft::new(stored.as_deref(), path.clone(), content)))?;
+        Ok(self.state().document(&path).unwrap())
+    }
+
+    async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError> {
+        self.write(Step::RemoveDocument(id, at))
+    }
+
+    async fn transact(&self, steps: Vec<Step>) -> Result<(), ControlError> {
+        self.write(Step::Together(steps))
     }
 }

@@ -290,51 +290,8 @@ async fn until_included(change: &ApplyChange, documents: &dyn Documents) -> Resu
 
 #[cfg(test)]
 mod tests {
-
-    use async_trait::async_trait;
-    use parking_lot::Mutex;
-    use skep_proto::model::{Document, DocumentId};
-
     use super::*;
-    use crate::testing::Cluster;
-
-    /// Its leader dies during the second transaction, after that has taken effect or before.
-    struct Failover {
-        cluster: Mutex<(Cluster, usize)>,
-        takes_effect: bool,
-    }
-
-    #[async_trait]
-    impl Documents for Failover {
-        fn state(&self) -> Arc<View> {
-            self.cluster.lock().0.state()
-        }
-
-        async fn current_state(&self) -> Result<Arc<View>, ControlError> {
-            Ok(self.state())
-        }
-
-        fn follow(&self) -> Followed {
-            Followed { state: self.state(), changes: futures_util::stream::empty().boxed() }
-        }
-
-        async fn put_document(&self, _: Document) -> Result<Arc<Document>, ControlError> {
-            unreachable!("an apply writes only transactions")
-        }
-
-        async fn remove_document(&self, _: DocumentId, _: Version) -> Result<(), ControlError> {
-            unreachable!("an apply writes only transactions")
-        }
-
-        async fn transact(&self, steps: Vec<Step>) -> Result<(), ControlError> {
-            let (cluster, count) = &mut *self.cluster.lock();
-            *count += 1;
-            if *count != 2 || self.takes_effect {
-                cluster.execute(Step::Together(steps).into())?;
-            }
-            if *count == 2 { Err(ControlError::Timeout) } else { Ok(()) }
-        }
-    }
+    use crate::testing::{Cluster, Failover, SharedCluster};
 
     #[tokio::test]
     async fn a_large_apply_continues_under_the_next_leader() {
@@ -347,11 +304,11 @@ mod tests {
             let mut request = cluster.request(&text);
             request.contents.iter_mut().flatten().for_each(|content| content.data.0.resize(900 << 10, b'x'));
             let apply = Transactions::of(cluster.decide(&request).apply.unwrap(), &cluster.state());
-            let documents = Arc::new(Failover { cluster: Mutex::new((cluster, 0)), takes_effect });
+            let documents = SharedCluster::with_failover(cluster, Some(Failover { write: 2, takes_effect }));
             assert_eq!(apply.run(documents.clone(), Workers::INLINE).await.unwrap(), 1);
-            let (cluster, count) = &*documents.cluster.lock();
+            let cluster = documents.cluster.lock();
             assert_eq!((cluster.failures().len(), cluster.services().len()), (0, 1));
-            assert_eq!(*count, if takes_effect { 3 } else { 4 });
+            assert_eq!(*documents.writes.lock(), if takes_effect { 3 } else { 4 });
         }
     }
 }

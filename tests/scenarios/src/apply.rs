@@ -13,8 +13,8 @@ use skep_manifest::{Disk, Input, Options};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::release::State;
-use skep_stack::settings::{self, SettingsChange, Values};
-use skep_stack::{Amendment, Answer, Request, Revision, Rollback, StackError, Unattended};
+use skep_stack::settings::Values;
+use skep_stack::{Answer, Request, Revision, Rollback, StackError, Unattended, VariablesOutcome, VariablesRequest};
 
 use crate::program::duration;
 use crate::shell::{Output, PROJECT, Shell};
@@ -89,26 +89,25 @@ impl Shell {
 
     /// `skep env set` and `unset`.
     pub async fn change_variable(&self, name: &str, value: Option<&str>) -> anyhow::Result<Output> {
-        let mut change = SettingsChange::default();
+        let mut request = VariablesRequest::default();
         if let Some(value) = value {
-            change.set.insert(name.into(), Confidential(value.into()));
+            request.set.insert(name.into(), Confidential(value.into()));
         } else {
-            change.unset.insert(name.into());
+            request.unset.insert(name.into());
         }
-        if let Err(error) = settings::change(&*self.cluster, &self.stack(), &change).await {
-            return Ok(vec![format!("error: {error}")]);
-        }
-        let Amendment { request, unused, warnings } = match self.stacks.amendment(&self.stack()).await {
-            Ok(amendment) => amendment,
+        self.cluster.journal.lock().clear();
+        let changed = match self.stacks.change_variables(&self.stack(), request).await {
+            Ok(changed) => changed,
             Err(error) => return Ok(vec![format!("error: {error}")]),
         };
-        let unused = unused.iter().map(|name| format!("no service uses {name}"));
-        let output = warnings.into_iter().chain(unused).map(|warning| format!("warning: {warning}")).collect();
-        match request {
-            Some(request) => {
-                self.release(request, Prune::Nothing, &ApplyFlags::try_parse_from(["skep"])?, output).await
+        let unused = changed.unused.iter().map(|name| format!("no service uses {name}"));
+        let output = changed.warnings.into_iter().chain(unused).map(|warning| format!("warning: {warning}")).collect();
+        match changed.outcome {
+            VariablesOutcome::Stored | VariablesOutcome::AwaitsFirstApply => Ok(output),
+            VariablesOutcome::Applied { answer, .. } => {
+                self.show_and_wait(*answer, &ApplyFlags::try_parse_from(["skep"])?, output).await
             }
-            None => Ok(output),
+            VariablesOutcome::Failed(why) => Ok(vec![format!("error: {why}")]),
         }
     }
 
@@ -117,7 +116,7 @@ impl Shell {
         request: Request,
         prune: Prune,
         flags: &ApplyFlags,
-        mut output: Output,
+        output: Output,
     ) -> anyhow::Result<Output> {
         let how = How { force: flags.force, prune };
         let accepted_losses = flags.accept_loss.iter().cloned().collect();
@@ -127,6 +126,10 @@ impl Shell {
             Err(StackError::Control(error)) => return Err(error.into()),
             Err(error) => return Ok(vec![format!("error: {error}")]),
         };
+        self.show_and_wait(answer, flags, output).await
+    }
+
+    async fn show_and_wait(&self, answer: Answer, flags: &ApplyFlags, mut output: Output) -> anyhow::Result<Output> {
         let Answer { text, warnings, refusals, accepted, .. } = answer;
         if !flags.quiet && refusals.is_empty() {
             output.push(text);

@@ -14,8 +14,7 @@ use skep_proto::model::role::Role;
 use skep_proto::model::stack::points::{Restore, Summary, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{environment_of, project_of};
-use skep_stack::settings::{self, SettingsChange};
-use skep_stack::{Amendment, StackError, Stacks, is_stack_name, previews, protection};
+use skep_stack::{StackError, Stacks, VariablesOutcome, VariablesRequest, is_stack_name, previews, protection};
 
 use super::page::respond_once;
 use super::{failed, html};
@@ -148,26 +147,24 @@ impl StackAction {
 
 /// The page then shows the release and its verdict.
 async fn set_variable(backend: Backend, stack: &str, name: String, value: Option<String>) -> Result<(), StackError> {
-    let change = match value {
-        Some(value) => {
-            SettingsChange { set: [(name.clone(), Confidential(value))].into(), ..SettingsChange::default() }
-        }
-        None => SettingsChange { unset: [name.clone()].into(), ..SettingsChange::default() },
-    };
-    settings::change(&*backend.control()?, stack, &change).await?;
-    let release = async {
-        let stacks = Stacks::new(backend)?;
-        let Amendment { request, unused, mut warnings } = stacks.amendment(stack).await?;
-        if unused.contains(&name) {
-            warnings.push(format!("no service uses {name}"));
-        }
-        if let Some(request) = request {
-            warnings.extend(stacks.apply(request).await?.refusals.into_iter().map(|refusal| refusal.message));
-        }
-        Ok::<_, StackError>(warnings)
-    };
-    match release.await.unwrap_or_else(|error| vec![error.to_string()]) {
-        reasons if reasons.is_empty() => Ok(()),
-        reasons => Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; ")))),
+    let mut request = VariablesRequest::default();
+    if let Some(value) = value {
+        request.set.insert(name, Confidential(value));
+    } else {
+        request.unset.insert(name);
     }
+    let changed = Stacks::new(backend)?.change_variables(stack, request).await?;
+    let mut reasons = changed.warnings;
+    reasons.extend(changed.unused.iter().map(|name| format!("no service uses {name}")));
+    match changed.outcome {
+        VariablesOutcome::Stored | VariablesOutcome::AwaitsFirstApply => {}
+        VariablesOutcome::Applied { answer, .. } => {
+            reasons.extend(answer.refusals.into_iter().map(|refusal| refusal.message));
+        }
+        VariablesOutcome::Failed(why) => reasons.push(why),
+    }
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; "))))
 }

@@ -12,6 +12,7 @@ use skep_proto::model::follow::Retry;
 use skep_stack::follow::hook::{MAX_BYTES, Verifier};
 use skep_stack::follow::{self, FollowRequest, Followed, Following};
 use skep_stack::settings::{self, Settings, SettingsChange};
+use skep_stack::{Stacks, VariablesAnswer, VariablesRequest};
 
 use crate::error::ApiError;
 use crate::extract::{self, Flag, Query};
@@ -26,6 +27,7 @@ pub(super) fn routes() -> Router<App> {
         .route("/skep/follows/{stack}", post(start).delete(stop))
         .route("/skep/follows/{stack}/retry", post(retry))
         .route("/skep/follows/{stack}/settings", get(show_settings).post(change_settings))
+        .route("/skep/follows/{stack}/variables", post(change_variables))
         .route("/skep/hooks/{stack}", post(hook))
 }
 
@@ -82,6 +84,15 @@ async fn change_settings(
 ) -> Result<StatusCode, ApiError> {
     settings::change(&*app.control()?, &stack, &change).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/follows/{stack}/variables`: changes the variables of any stack, and releases them (`skep env set`).
+async fn change_variables(
+    app: App,
+    Path(stack): Path<String>,
+    extract::Json(request): extract::Json<VariablesRequest>,
+) -> Result<Json<VariablesAnswer>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.change_variables(&stack, request).await?))
 }
 
 /// `POST /skep/hooks/{stack}`: has the leader look at the repository now. Signed with the stack's secret.

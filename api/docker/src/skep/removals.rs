@@ -20,6 +20,8 @@ pub(super) fn routes() -> Router<App> {
 struct RemovalQuery {
     #[serde(default)]
     storage: Flag,
+    #[serde(default)]
+    is_environment: Flag,
 }
 
 /// `GET /skep/removals/{stack}`: the objects that a removal would take, and with `storage` the data at stake.
@@ -29,6 +31,9 @@ async fn plan(
     Query(query): Query<RemovalQuery>,
 ) -> Result<Json<RemovalPlan>, ApiError> {
     let stacks = Stacks::new(app.backend.clone())?;
+    if query.is_environment.0 {
+        stacks.check_environment(&stack).await?;
+    }
     let removal = StackRemoval::new(&stacks, &app.backend, &stack);
     Ok(Json(removal.plan(query.storage.0).await?))
 }

@@ -152,7 +152,7 @@ async fn variables(app: App, Path(name): Path<String>) -> Result<Json<Values>, A
     Ok(Json(Stacks::new(app.backend)?.values(&name).await?))
 }
 
-/// `GET /skep/stacks/{name}/amendment`: the apply that gives a stack's services its stored variables (`skep env set`).
+/// `GET /skep/stacks/{name}/amendment`: the apply that gives a stack's services its stored variables.
 async fn amendment(app: App, Path(name): Path<String>) -> Result<Json<Amendment>, ApiError> {
     Ok(Json(Stacks::new(app.backend)?.amendment(&name).await?))
 }

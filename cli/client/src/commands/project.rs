@@ -147,8 +147,8 @@ async fn is_environment(client: &Client, name: &str) -> anyhow::Result<bool> {
 }
 
 impl StackFlag {
-    pub async fn for_change(self, client: &Client) -> anyhow::Result<String> {
-        StackName { stack: self.stack, environment: self.environment }.for_change(client).await
+    pub fn is_environment(&self) -> bool {
+        self.environment.name().is_some()
     }
 
     pub fn get(self) -> anyhow::Result<String> {
@@ -169,17 +169,8 @@ impl StackName {
         }
     }
 
-    /// An ordinary stack may have the name that an environment would get.
-    pub async fn for_change(self, client: &Client) -> anyhow::Result<String> {
-        let is_environment = self.environment.name().is_some();
-        let stack = self.get()?;
-        if is_environment && let Some(last) = super::apply::cluster::last_revision(client, &stack).await? {
-            ensure!(
-                last.wanted.environment().is_some(),
-                "the stack {stack} is no environment: give the stack's name, and omit -e"
-            );
-        }
-        Ok(stack)
+    pub fn is_environment(&self) -> bool {
+        self.environment.name().is_some()
     }
 
     /// A single number is a revision of the directory's stack, unless a stack has it as its name.

@@ -209,7 +209,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Follow(action) => super::follow::run(action, client).await?,
         Action::Rm { stacks } => {
             for stack in &stacks {
-                let plan = stack_removal::plan(client, stack, false).await?;
+                let plan = stack_removal::plan(client, stack, stack_removal::PlanQuery::default()).await?;
                 let answer = stack_removal::remove(client, stack, &plan, &RemovalRequest::default()).await?;
                 ensure!(answer.is_found, "nothing found in stack: {stack}");
             }

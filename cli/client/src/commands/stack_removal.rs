@@ -1,20 +1,26 @@
 //! The calls of `/skep/removals`, for `skep stack rm` and `skep down`. The manager decides what is removed.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use http::Method;
 use skep_stack::removal::{RemovalAnswer, RemovalPlan, RemovalRequest};
 
+use super::apply::cluster::earlier_manager;
 use crate::client::{Client, encode, is_not_found};
 use crate::output::advise;
 
-/// What a removal would do. It has the stack's data only with `lists_storage`.
-pub async fn plan(client: &Client, stack: &str, lists_storage: bool) -> anyhow::Result<RemovalPlan> {
-    let route = format!("{}?storage={lists_storage}", path(stack));
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PlanQuery {
+    /// Also list the stack's data.
+    pub storage: bool,
+    /// The user has named the stack with `-e`.
+    pub is_environment: bool,
+}
+
+/// What a removal would do.
+pub async fn plan(client: &Client, stack: &str, query: PlanQuery) -> anyhow::Result<RemovalPlan> {
+    let route = format!("{}?storage={}&is_environment={}", path(stack), query.storage, query.is_environment);
     match client.call(Method::GET, &route, None).await {
-        Err(error) if is_not_found(&error) => bail!(
-            "this manager runs an earlier release, which cannot remove a stack for this client; nothing was changed: \
-             use an upgraded manager, or the `skep` of the manager's release"
-        ),
+        Err(error) if is_not_found(&error) => Err(earlier_manager("remove a stack")),
         answer => serde_json::from_slice(&answer?).context("the daemon's plan has an unexpected form"),
     }
 }

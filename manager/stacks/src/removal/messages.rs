@@ -37,6 +37,9 @@ pub struct RemovalRequest {
     pub volumes: bool,
     /// The [keys](Storage::key) of the data that the user accepts to lose.
     pub accepted_losses: BTreeSet<String>,
+    /// See [`Stacks::check_environment`](crate::Stacks::check_environment).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_environment: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +55,7 @@ impl RemovalRequest {
     /// Deletes the data that this plan lists, and no other.
     pub fn with_data_of(plan: &RemovalPlan) -> Self {
         let keys = plan.data.iter().map(|entry| entry.key().to_owned());
-        Self { volumes: true, accepted_losses: keys.collect() }
+        Self { volumes: true, accepted_losses: keys.collect(), ..Self::default() }
     }
 }
 

@@ -78,6 +78,9 @@ impl<'a> StackRemoval<'a> {
     /// Before any change, for data that the request does not accept to lose. Later, for what stays in use or is on a
     /// node that is down. The call can be repeated.
     pub async fn run(&self, request: &RemovalRequest) -> Result<RemovalAnswer, StackError> {
+        if request.is_environment {
+            self.stacks.check_environment(self.stack).await?;
+        }
         let mut has_storage = false;
         if request.volumes {
             let storage = self.storage().await?;

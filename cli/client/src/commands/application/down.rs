@@ -8,6 +8,7 @@ use skep_stack::removal::RemovalRequest;
 
 use crate::client::Client;
 use crate::commands::project::StackName;
+use crate::commands::stack_removal::PlanQuery;
 use crate::commands::{confirm, stack_removal};
 use crate::terminal;
 
@@ -25,18 +26,19 @@ pub struct DownFlags {
 }
 
 pub async fn run(flags: DownFlags, client: &Client) -> anyhow::Result<()> {
-    let name = flags.stack.clone().get()?;
+    let is_environment = flags.stack.is_environment();
+    let name = flags.stack.get()?;
     if project_of(&name).is_some() && super::previews::remove(client, &name).await? {
         return Ok(());
     }
-    let name = flags.stack.for_change(client).await?;
-    let plan = stack_removal::plan(client, &name, true).await?;
+    let plan = stack_removal::plan(client, &name, PlanQuery { storage: true, is_environment }).await?;
     let data = plan.data.iter().map(|one| printable(&one.name)).collect::<Vec<_>>().join(", ");
     if flags.volumes && !flags.yes && !data.is_empty() {
         ensure!(terminal::can_ask(), "this deletes {data} of {name} for good: add --yes");
         ensure!(confirm(&format!("This removes {name}, and deletes {data} for good."))?, "nothing was changed");
     }
     let request = if flags.volumes { RemovalRequest::with_data_of(&plan) } else { RemovalRequest::default() };
+    let request = RemovalRequest { is_environment, ..request };
     let answer = stack_removal::remove(client, &name, &plan, &request).await?;
     for one in plan.shared.iter().map(|one| printable(&one.name)) {
         eprintln!(

@@ -3,23 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Subcommand};
-use rand::distr::{Alphanumeric, SampleString};
-use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::wanted::sources::Variables;
 use skep_proto::text::listed;
-use skep_stack::Amendment;
-use skep_stack::settings::SettingsChange;
+use skep_stack::{VariablesAnswer, VariablesOutcome, VariablesRequest};
 
 use crate::client::Client;
 use crate::commands::apply::{self, ApplyOptions, cluster};
 use crate::commands::follow::settings;
 use crate::commands::project::StackFlag;
 use crate::output::table::Table;
-
-/// Letters and digits, so that it needs no quoting in a URL. That is 238 bits.
-const GENERATED: usize = 40;
 
 /// List, set and generate the application's variables; a change starts a release
 #[derive(Debug, Args)]
@@ -93,7 +87,7 @@ struct ReleaseFlags {
 }
 
 pub async fn run(command: EnvCommand, client: &Client) -> anyhow::Result<()> {
-    let setting = |set| SettingsChange { set, ..SettingsChange::default() };
+    let setting = |set| VariablesRequest { set, ..VariablesRequest::default() };
     match command.action.unwrap_or(Action::Ls(command.stack)) {
         Action::Ls(stack) => {
             let mut table = Table::new(&["NAME", "FROM"]);
@@ -113,14 +107,9 @@ pub async fn run(command: EnvCommand, client: &Client) -> anyhow::Result<()> {
         Action::Set { release, variables } => {
             release.change(setting(settings::of_arguments(&variables)?), client).await
         }
-        Action::Generate { release, force, mut names } => {
-            let present = known(client, &release.stack.clone().get()?).await?;
-            let has_value = |name: &mut String| !force && present.get(name).is_some_and(|(value, _)| !value.is_empty());
-            for name in names.extract_if(.., has_value) {
-                eprintln!("{name} keeps its value; --force replaces it");
-            }
-            let random = |name| (name, Confidential(Alphanumeric.sample_string(&mut rand::rng(), GENERATED)));
-            release.change(setting(names.into_iter().map(random).collect()), client).await
+        Action::Generate { release, force, names } => {
+            let generate = names.into_iter().collect();
+            release.change(VariablesRequest { generate, force, ..VariablesRequest::default() }, client).await
         }
         Action::Import { release, file } => {
             let variables = settings::of_files(std::slice::from_ref(&file))?.unwrap_or_default();
@@ -128,9 +117,8 @@ pub async fn run(command: EnvCommand, client: &Client) -> anyhow::Result<()> {
             release.change(setting(variables), client).await
         }
         Action::Unset { release, names } => {
-            release
-                .change(SettingsChange { unset: names.into_iter().collect(), ..SettingsChange::default() }, client)
-                .await
+            let unset = names.into_iter().collect();
+            release.change(VariablesRequest { unset, ..VariablesRequest::default() }, client).await
         }
     }
 }
@@ -148,39 +136,40 @@ async fn known(client: &Client, stack: &str) -> anyhow::Result<BTreeMap<String, 
 }
 
 impl ReleaseFlags {
-    async fn change(self, change: SettingsChange, client: &Client) -> anyhow::Result<()> {
-        if change.is_empty() {
-            return Ok(());
+    async fn change(self, request: VariablesRequest, client: &Client) -> anyhow::Result<()> {
+        let is_environment = self.stack.is_environment();
+        let stack = self.stack.get()?;
+        let request = VariablesRequest { no_release: self.no_release, is_environment, ..request };
+        let VariablesAnswer { changed, kept, unused, warnings, outcome } =
+            cluster::change_variables(client, &stack, &request).await?;
+        for name in kept {
+            eprintln!("{name} keeps its value; --force replaces it");
         }
-        let stack = self.stack.for_change(client).await?;
-        let options = ApplyOptions::of_amendment(self.detach);
-        settings::change(&stack, &change, client).await?;
-        let names: Vec<_> = change.set.keys().chain(&change.unset).cloned().collect();
-        let done =
-            format!("{stack}: {} {}", if change.set.is_empty() { "removed" } else { "stored" }, listed(&names, "and"));
-        println!("{done}");
-        if self.no_release {
-            return Ok(());
+        if !changed.is_empty() {
+            let verb = if request.unset.is_empty() { "stored" } else { "removed" };
+            println!("{stack}: {verb} {}", listed(&changed, "and"));
         }
-        if cluster::last_revision(client, &stack).await?.is_none() {
-            println!("note: {stack} has no release yet; its first `skep apply` uses the stored variables");
-            return Ok(());
+        for warning in warnings {
+            eprintln!("warning: {warning}");
         }
-        let released = async {
-            options.until_idle(client, &stack).await?;
-            let Amendment { request, unused, warnings } = cluster::amendment(client, &stack).await?;
-            warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-            for name in unused.iter().filter(|name| change.set.contains_key(*name)) {
-                eprintln!(
-                    "warning: no service uses {name}: write `{name}:` in the environment of a service, without a \
-                     fixed value, and run `skep apply`"
-                );
+        for name in unused {
+            eprintln!(
+                "warning: no service uses {name}: write `{name}:` in the environment of a service, without a fixed \
+                 value, and run `skep apply`"
+            );
+        }
+        let released = match outcome {
+            VariablesOutcome::Stored => Ok(()),
+            VariablesOutcome::AwaitsFirstApply => {
+                println!("note: {stack} has no release yet; its first `skep apply` uses the stored variables");
+                Ok(())
             }
-            match request {
-                Some(request) => apply::apply(client, request, None, &options).await,
-                None => Ok(()),
+            VariablesOutcome::Applied { request, answer } => {
+                let options = ApplyOptions::of_amendment(self.detach);
+                apply::continue_with(client, *request, *answer, None, &options).await
             }
+            VariablesOutcome::Failed(why) => Err(anyhow!(why)),
         };
-        released.await.context("the change is stored, but the services do not have it")
+        released.context("the change is stored, but the services do not have it")
     }
 }

@@ -1,8 +1,8 @@
-//! The calls of `/skep/stacks`.
+//! The calls of `/skep/stacks`, and the one that changes variables.
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use http::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
@@ -11,7 +11,9 @@ use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::container::RegistryAuth;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::settings::Values;
-use skep_stack::{Amendment, Answer, Exported, Progress, Request, Revision, Rollback, StackContext};
+use skep_stack::{
+    Answer, Exported, Progress, Request, Revision, Rollback, StackContext, VariablesAnswer, VariablesRequest,
+};
 use tokio::time::Instant;
 
 use super::wait::{POLL, UNREACHABLE_TIMEOUT};
@@ -87,18 +89,30 @@ pub async fn open_preview(client: &Client, stack: &str) -> anyhow::Result<Vec<St
     serde_json::from_slice(&answer).context("the daemon's answer has an unexpected form")
 }
 
-pub async fn amendment(client: &Client, stack: &str) -> anyhow::Result<Amendment> {
-    get(client, &path(stack, "amendment")).await
+pub async fn change_variables(
+    client: &Client,
+    stack: &str,
+    request: &VariablesRequest,
+) -> anyhow::Result<VariablesAnswer> {
+    match client.post(&format!("/skep/follows/{}/variables", encode(stack)), request).await {
+        Err(error) if is_not_found(&error) => Err(earlier_manager("change variables")),
+        answer => serde_json::from_slice(&answer?).context("the daemon's answer has an unexpected form"),
+    }
+}
+
+/// For a route that a manager of 0.6.0 lacks.
+pub fn earlier_manager(action: &str) -> anyhow::Error {
+    anyhow!(
+        "this manager runs an earlier release, which cannot {action} for this client; nothing was changed: use an \
+         upgraded manager, or the `skep` of the manager's release"
+    )
 }
 
 pub async fn rollback(client: &Client, stack: &str, rollback: Rollback) -> anyhow::Result<Request> {
     let revision = rollback.revision.map(|number| format!("&revision={number}")).unwrap_or_default();
     let route = path(stack, &format!("rollback?keep_secrets={}{revision}", rollback.keep_secrets));
     match get(client, &route).await {
-        Err(error) if is_not_found(&error) => bail!(
-            "this manager runs an earlier release, which cannot roll back for this client; nothing was changed: use an \
-             upgraded manager, or the `skep` of the manager's release"
-        ),
+        Err(error) if is_not_found(&error) => Err(earlier_manager("roll back")),
         answer => answer,
     }
 }

@@ -18,6 +18,8 @@ mod production_dotenv;
 mod wait;
 mod watch;
 
+use std::time::Duration;
+
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
 use files::FileFlags;
@@ -144,6 +146,11 @@ impl ApplyOptions {
     /// Waits until no other apply of the stack is in progress, so that its revision can be read.
     pub async fn until_idle(&self, client: &Client, stack: &str) -> anyhow::Result<()> {
         cluster::until_idle(client, stack, self.is_quiet()).await
+    }
+
+    fn timeout(&self) -> anyhow::Result<Duration> {
+        parse_lenient_duration(&self.timeout)
+            .with_context(|| format!("--timeout {}: write a duration like 90s or 5m", self.timeout))
     }
 
     fn is_quiet(&self) -> bool {
@@ -331,8 +338,8 @@ pub async fn apply(
     files: Option<&Stack>,
     flags: &ApplyOptions,
 ) -> anyhow::Result<()> {
-    let timeout = parse_lenient_duration(&flags.timeout)
-        .with_context(|| format!("--timeout {}: write a duration like 90s or 5m", flags.timeout))?;
+    // A wrong time limit must stop the command before anything is changed.
+    flags.timeout()?;
     let how = flags.how();
     let mut request = Request {
         how,
@@ -342,7 +349,22 @@ pub async fn apply(
         stop_at_doubts: how.prune == Prune::Owned && flags.output == Output::Text && crate::terminal::can_ask(),
         ..request
     };
-    let mut answer = files::submit(client, &mut request, flags.quiet).await?;
+    let answer = files::submit(client, &mut request, flags.quiet).await?;
+    continue_with(client, request, answer, files, flags).await
+}
+
+/// Asks the user what the manager's first answer to `request` leaves open, shows the plan, and waits for the release.
+///
+/// # Errors
+/// Those of [`apply`].
+pub async fn continue_with(
+    client: &Client,
+    mut request: Request,
+    mut answer: Answer,
+    files: Option<&Stack>,
+    flags: &ApplyOptions,
+) -> anyhow::Result<()> {
+    let timeout = flags.timeout()?;
     let confirmed = if request.stop_at_dropped_hosts { answer.dropped_hosts.warning() } else { None };
     if let Some(warning) = &confirmed {
         ensure!(super::confirm(&format!("{}.", super::capitalized(warning)))?, "nothing was changed");

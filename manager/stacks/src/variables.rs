@@ -1,0 +1,211 @@
+//! The path of a changed variable, for `skep env` and the dashboard.
+//!
+//! 1. The change is stored. An error up to here has changed nothing.
+//! 2. An apply or an undo that is being written may end first.
+//! 3. The [amendment](crate::Amendment) is applied like any other request.
+//!
+//! A change that cannot be released stays stored, and the next apply uses it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::distr::{Alphanumeric, SampleString};
+use serde::{Deserialize, Serialize};
+use skep_core::view::View;
+use skep_proto::model::repository::Confidential;
+use skep_proto::model::stack::plan::{How, Prune};
+use skep_proto::model::stack::variables::Variables;
+
+use crate::settings::{self, SettingsChange};
+use crate::stacks::internal;
+use crate::{Amendment, Answer, Request, StackError, Stacks, revisions};
+
+/// Letters and digits, so that it needs no quoting in a URL. That is 238 bits.
+const GENERATED_LENGTH: usize = 40;
+/// How long an earlier apply or undo may take to be written. An undo waits three minutes for containers.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(200);
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct VariablesRequest {
+    pub set: Variables,
+    pub unset: BTreeSet<String>,
+    /// These get random values, unless they have a value.
+    pub generate: BTreeSet<String>,
+    /// Also generate values for those that have one.
+    pub force: bool,
+    /// Only store the change.
+    pub no_release: bool,
+    /// See [`Stacks::check_environment`].
+    pub is_environment: bool,
+}
+
+/// It holds secrets, and so has no `Debug`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VariablesAnswer {
+    /// The variables that were stored or removed.
+    pub changed: Vec<String>,
+    /// Those of [`VariablesRequest::generate`] that keep their values.
+    pub kept: Vec<String>,
+    /// Those of the newly stored variables that the files do not use.
+    pub unused: Vec<String>,
+    pub warnings: Vec<String>,
+    pub outcome: VariablesOutcome,
+}
+
+/// What has followed the stored change.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VariablesOutcome {
+    /// No release was wanted, or no service would change.
+    #[default]
+    Stored,
+    /// The stack has no release yet.
+    AwaitsFirstApply,
+    /// A client can send the request again, with its user's consent to the losses that the answer refuses.
+    Applied { request: Box<Request>, answer: Box<Answer> },
+    /// Why no release has begun.
+    Failed(String),
+}
+
+impl Stacks {
+    /// Stores a change of variables, and releases the services that use them. It checks no limit of a token: only an
+    /// admin may ask for it.
+    ///
+    /// # Errors
+    /// When the change is not stored.
+    ///
+    /// # Cancel safety
+    /// It continues without its caller, so that no change is stored and then forgotten.
+    pub async fn change_variables(
+        &self,
+        stack: &str,
+        request: VariablesRequest,
+    ) -> Result<VariablesAnswer, StackError> {
+        let stacks = self.clone();
+        let stack = stack.to_owned();
+        let task = skep_io::task::spawn(async move { stacks.store_and_release(&stack, request).await });
+        task.await.map_err(internal)?
+    }
+
+    async fn store_and_release(&self, stack: &str, request: VariablesRequest) -> Result<VariablesAnswer, StackError> {
+        if request.is_environment {
+            self.check_environment(stack).await?;
+        }
+        let mut answer = VariablesAnswer::default();
+        let mut change = SettingsChange { set: request.set, unset: request.unset, ..SettingsChange::default() };
+        let mut present = BTreeSet::new();
+        if !request.generate.is_empty() && !request.force {
+            let stack = stack.to_owned();
+            present = self.compute(move |state| names_with_values(state, &stack)).await?;
+        }
+        for name in request.generate {
+            if present.contains(&name) {
+                answer.kept.push(name);
+            } else {
+                change.set.entry(name).or_insert_with(random_value);
+            }
+        }
+        settings::change(&*self.documents, stack, &change).await?;
+        answer.changed = change.set.keys().chain(&change.unset).cloned().collect();
+        if change.is_empty() || request.no_release {
+            return Ok(answer);
+        }
+        let mut released = self.release_variables(stack, &mut answer).await;
+        // The leader may just have begun an undo.
+        if matches!(released, Err(StackError::Conflict(_))) {
+            released = self.release_variables(stack, &mut answer).await;
+        }
+        answer.outcome = released.unwrap_or_else(|error| VariablesOutcome::Failed(error.to_string()));
+        answer.unused.retain(|name| change.set.contains_key(name));
+        Ok(answer)
+    }
+
+    /// Sets the warnings and the unused variables of `answer`.
+    async fn release_variables(
+        &self,
+        stack: &str,
+        answer: &mut VariablesAnswer,
+    ) -> Result<VariablesOutcome, StackError> {
+        self.progress(stack, None, IDLE_TIMEOUT).await?;
+        if !skep_core::release::has_history(&self.documents.state(), stack) {
+            return Ok(VariablesOutcome::AwaitsFirstApply);
+        }
+        let Amendment { request, unused, warnings } = self.amendment(stack).await?;
+        answer.unused = unused.into_iter().collect();
+        answer.warnings = warnings;
+        let Some(request) = request else { return Ok(VariablesOutcome::Stored) };
+        let request = Request { how: How { force: false, prune: Prune::Nothing }, ..request };
+        let applied = self.apply(request.clone()).await?;
+        Ok(VariablesOutcome::Applied { request: Box::new(request), answer: Box::new(applied) })
+    }
+}
+
+/// The variables that are not empty. A stored value wins over the shell of the last release, and that over its files.
+fn names_with_values(state: &View, stack: &str) -> Result<BTreeSet<String>, StackError> {
+    let last = revisions::history(state, stack)?.revisions.pop();
+    let sources = last.and_then(|last| last.wanted.sources).unwrap_or_default();
+    let mut all = skep_manifest::sources::variables(&sources);
+    all.extend(sources.shell);
+    all.extend(settings::values(state, stack)?.variables);
+    all.retain(|_, value| !value.is_empty());
+    Ok(all.into_keys().collect())
+}
+
+fn random_value() -> Confidential {
+    Confidential(Alphanumeric.sample_string(&mut rand::rng(), GENERATED_LENGTH))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, STACK, SharedCluster};
+
+    fn setting(name: &str) -> VariablesRequest {
+        VariablesRequest { set: [(name.to_owned(), Confidential("1".into()))].into(), ..VariablesRequest::default() }
+    }
+
+    fn applied() -> Stacks {
+        let mut cluster = Cluster::new();
+        cluster.apply("services: {web: {image: x, environment: {A: '${A:-}', KEY: $KEY}}}");
+        SharedCluster::of(cluster).stacks()
+    }
+
+    #[tokio::test]
+    async fn one_call_stores_a_variable_and_begins_its_release() {
+        let stacks = applied();
+        let changed = stacks.change_variables(STACK, setting("A")).await.unwrap();
+        assert_eq!(changed.changed, ["A"]);
+        let VariablesOutcome::Applied { answer, .. } = changed.outcome else { panic!("nothing is applied") };
+        assert_eq!(answer.accepted.unwrap().release, Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_stack_without_a_release_only_stores_it() {
+        let changed = applied().change_variables("other", setting("A")).await.unwrap();
+        assert!(matches!(changed.outcome, VariablesOutcome::AwaitsFirstApply));
+    }
+
+    #[tokio::test]
+    async fn a_generated_value_replaces_a_present_one_only_by_force() {
+        let stacks = applied();
+        let generate = ["KEY".to_owned(), "NEW".to_owned()].into();
+        let request = VariablesRequest { generate, no_release: true, ..VariablesRequest::default() };
+        let first = stacks.change_variables(STACK, request.clone()).await.unwrap();
+        assert_eq!(first.kept, ["KEY"]);
+        assert_eq!(first.changed, ["NEW"]);
+        assert_eq!(stacks.values(STACK).await.unwrap().variables["NEW"].len(), GENERATED_LENGTH);
+        let forced = stacks.change_variables(STACK, VariablesRequest { force: true, ..request }).await.unwrap();
+        assert_eq!(forced.changed, ["KEY", "NEW"]);
+    }
+
+    #[tokio::test]
+    async fn an_ordinary_stack_is_not_changed_as_an_environment() {
+        let stacks = applied();
+        let request = VariablesRequest { is_environment: true, ..setting("A") };
+        let error = stacks.change_variables(STACK, request).await.err().unwrap();
+        assert!(error.to_string().contains("is no environment"), "{error}");
+        assert!(stacks.values(STACK).await.unwrap().variables.is_empty());
+    }
+}
