@@ -26,6 +26,7 @@ pub mod protection;
 mod pulls;
 pub mod release;
 pub mod removal;
+pub mod restore_plan;
 pub mod revisions;
 mod rollback;
 pub mod sealed;

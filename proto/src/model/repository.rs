@@ -130,6 +130,59 @@ pub fn check_latest(chosen: Option<&Backup>, damaged: &[DamagedBackup], option: 
     })
 }
 
+/// Which backup a user wants to restore. Without an id, it is the latest one.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BackupChoice<'a> {
+    /// The beginning of its id.
+    pub id: Option<&'a str>,
+    /// It must not be later than this second.
+    pub at: Option<Timestamp>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackupChoiceError {
+    #[error("several backups have such an id: give more characters of the id")]
+    Ambiguous,
+    #[error("backup {0} is damaged: choose another")]
+    Damaged(String),
+    #[error("{}", crate::text::printable(&.0.to_string()))]
+    Latest(LatestError),
+}
+
+impl BackupChoice<'_> {
+    /// `option` is the flag with which the user can name another backup.
+    ///
+    /// # Errors
+    /// For an ambiguous id, and for a damaged backup. That is never passed over unless an id names another one.
+    pub fn among<'a>(
+        self,
+        backups: &'a [Backup],
+        damaged: &[DamagedBackup],
+        option: &str,
+    ) -> Result<Option<&'a Backup>, BackupChoiceError> {
+        let has_id = |whole: &str| self.id.is_none_or(|id| is_backup_id(id) && whole.starts_with(id));
+        let is_in_time = |backup: &Backup| self.at.is_none_or(|at| backup.at.0 / 1000 <= at.0 / 1000);
+        let mut fitting = backups.iter().rev().filter(|backup| has_id(&backup.id) && is_in_time(backup));
+        let chosen = fitting.next();
+        let Some(id) = self.id else {
+            check_latest(chosen, damaged, option).map_err(BackupChoiceError::Latest)?;
+            return Ok(chosen);
+        };
+        if fitting.next().is_some() {
+            return Err(BackupChoiceError::Ambiguous);
+        }
+        if damaged.iter().any(|other| has_id(&other.id)) {
+            return Err(BackupChoiceError::Damaged(id.to_owned()));
+        }
+        Ok(chosen)
+    }
+}
+
+/// Whether the text can be the beginning of a backup's id.
+pub fn is_backup_id(text: &str) -> bool {
+    text.len() >= 4 && text.chars().all(|c| c.is_ascii_hexdigit())
+}
+
 /// The last backup from before the lineage of `chosen` began, if it is larger: the volume may have started empty
 /// in between.
 pub fn larger_before<'a>(all: &'a [Backup], chosen: &Backup) -> Option<&'a Backup> {

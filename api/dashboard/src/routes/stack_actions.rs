@@ -11,9 +11,10 @@ use skep_operations::Backend;
 use skep_proto::command_line::quote;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::role::Role;
-use skep_proto::model::stack::points::{Restore, Summary, Work};
+use skep_proto::model::stack::points::{Restore, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{environment_of, project_of};
+use skep_stack::restore_plan::{self, RestoreChoice};
 use skep_stack::{StackError, Stacks, VariablesOutcome, VariablesRequest, is_stack_name, previews, protection};
 
 use super::page::respond_once;
@@ -131,14 +132,10 @@ impl StackAction {
                     .await
                     .map(drop)
             }
-            Self::Restore(restore) => {
-                // The point of another stack would replace this one by a copy of that.
-                let points = protection::list(control, stack, &restore.target).await?.backups;
-                let chosen = points.iter().find(|point| point.id == restore.point).and_then(Summary::of);
-                if chosen.is_none_or(|summary| summary.stack != stack) {
-                    return Err(StackError::NotFound(format!("{stack} has no such backup")));
-                }
-                protection::begin(control, stack, Work::Restore(restore)).await.map(drop)
+            Self::Restore(Restore { target, point, .. }) => {
+                let choice = RestoreChoice { target, from: Some(point), ..RestoreChoice::default() };
+                let plan = restore_plan::plan(&backend, stack, &choice).await?;
+                protection::begin(control, stack, Work::Restore(plan.restore)).await.map(drop)
             }
             Self::EndPreview(own) => previews::end(control, &own).await.map(drop),
         }

@@ -11,6 +11,7 @@ use skep_proto::model::backup::BackupList;
 use skep_proto::model::stack::points::Work;
 use skep_proto::model::stack::policy::Policy;
 use skep_stack::protection;
+use skep_stack::restore_plan::{self, RestoreChoice, RestorePlan};
 
 use crate::error::ApiError;
 use crate::extract::{AnyJson, Query};
@@ -22,6 +23,7 @@ pub(super) fn routes() -> Router<App> {
         .route("/skep/protection/points", get(points))
         .route("/skep/protection/stacks/{name}", get(show))
         .route("/skep/protection/stacks/{name}/job", post(begin).delete(cancel))
+        .route("/skep/protection/stacks/{name}/restore-plan", post(plan_restore))
 }
 
 #[derive(Deserialize)]
@@ -70,4 +72,13 @@ async fn begin(app: App, Path(stack): Path<String>, AnyJson(work): AnyJson<Work>
 async fn cancel(app: App, Path(stack): Path<String>) -> Result<StatusCode, ApiError> {
     protection::cancel(&*app.control()?, &stack).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/protection/stacks/{name}/restore-plan`: chooses what a restore takes, and says what that would replace.
+async fn plan_restore(
+    app: App,
+    Path(stack): Path<String>,
+    AnyJson(choice): AnyJson<RestoreChoice>,
+) -> Result<Json<RestorePlan>, ApiError> {
+    Ok(Json(restore_plan::plan(&app.backend, &stack, &choice).await?))
 }

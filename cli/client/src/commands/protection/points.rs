@@ -1,30 +1,29 @@
 //! Makes, lists and restores the recovery points of a stack.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use http::Method;
 use serde_json::Value;
-use skep_core::exposure::{Exposure, OBJECTS};
+use skep_core::exposure::Exposure;
 use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::backup::BackupList;
-use skep_proto::model::recovery::SnapshotList;
-use skep_proto::model::repository::{Backup, larger_before};
-use skep_proto::model::stack::points::{Job, Restore, Snapshots, Stage, Summary, Work};
+use skep_proto::model::repository::is_backup_id;
+use skep_proto::model::stack::points::{Job, Restore, Stage, Summary, Work};
 use skep_proto::model::stack::release::Release;
-use skep_proto::model::volume::VolumeCopy;
 use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
 use skep_stack::release::ReleaseStatus;
+use skep_stack::restore_plan::{RestoreChoice, RestorePlan, points_of};
 use tokio::time::Instant;
 
 use super::{route, wait};
 use crate::client::{Client, encode, is_not_found};
+use crate::commands::apply::cluster::earlier_manager;
 use crate::commands::confirm;
 use crate::commands::project::StackName;
-use crate::commands::volume::backup::{choose_intact, is_id, lineage};
+use crate::commands::volume::backup::{lineage, parse_time};
 use crate::commands::volume::status::time;
 use crate::output::format::Format;
 use crate::output::table::Table;
@@ -125,7 +124,7 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.target.as_deref()).await?;
     if let Some(id) = flags.rm {
         let all = backups.iter().map(|one| &one.id).chain(damaged.iter().map(|one| &one.id));
-        let [point] = all.filter(|whole| is_id(&id) && whole.starts_with(&id)).collect::<Vec<_>>()[..] else {
+        let [point] = all.filter(|whole| is_backup_id(&id) && whole.starts_with(&id)).collect::<Vec<_>>()[..] else {
             bail!("{id} is not the id of one backup: see `skep stack backups {stack}`");
         };
         run(client, &stack, &Work::Remove { target, point: point.clone() }, false).await?;
@@ -162,23 +161,22 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
     if flags.job.cancel {
         return cancel(client, into).await;
     }
-    ensure!(flags.into.as_ref() != Some(&stack), "--as needs another name than {stack}");
-    let (found, what) = match flags.from.as_deref().filter(|from| !is_id(from)) {
-        Some(name) => {
-            ensure!(flags.into.is_some(), "{name} is no id of a backup; to open a snapshot as a copy, add --as");
-            find_snapshots(client, &stack, name).await?
-        }
-        None => find_backup(client, &stack, &flags).await?,
-    };
+    let plan = plan_restore(client, &stack, &flags).await?;
+    if let (Some(backup), Some(larger)) = (&plan.backup, &plan.larger_backup) {
+        eprintln!(
+            "The earlier backup of {} has {}, and this one {}. If the stack has started empty since, add --from {:.8}.",
+            time(larger.at),
+            bytes(larger.size),
+            bytes(backup.size),
+            larger.id
+        );
+    }
+    let what = describe(&plan);
     let is_whole = flags.path.is_empty();
-    let rows = match client.get::<Exposure>(&route(into)).await {
-        Err(error) if is_not_found(&error) => Vec::new(),
-        exposure => exposure?.data,
-    };
-    if !flags.yes && (!rows.is_empty() || has_anything(client, into).await?) {
+    if !flags.yes && plan.is_replacing {
         let replaced = if is_whole { format!("The services and the data of {into}") } else { flags.path.join(", ") };
         let mut warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
-        if is_whole && rows.iter().any(|row| row.name == OBJECTS) {
+        if is_whole && plan.has_objects {
             warning += &format!(
                 " The present objects of kubectl will not be kept, unless you run `skep stack backup {into}` first."
             );
@@ -187,8 +185,11 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
     } else {
         eprintln!("Restoring {what}.");
     }
-    let work =
-        Work::Restore(Restore { paths: flags.path.into_iter().collect(), node_is_off: flags.node_is_off, ..found });
+    let work = Work::Restore(Restore {
+        paths: flags.path.into_iter().collect(),
+        node_is_off: flags.node_is_off,
+        ..plan.restore
+    });
     let ended = run(client, into, &work, flags.job.detach)
         .await
         .with_context(|| format!("the restore of {into} has failed"))?;
@@ -203,54 +204,27 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Also returns its description.
-async fn find_backup(client: &Client, stack: &str, flags: &RestoreFlags) -> anyhow::Result<(Restore, String)> {
-    let BackupList { target, backups, damaged, .. } = fetch(client, stack, flags.job.target.as_deref()).await?;
-    let found = choose_intact(&backups, &damaged, flags.from.as_deref(), flags.at.as_deref(), "--from")?;
-    let found = found.with_context(|| {
-        format!("{target} has no such backup of {stack}: see `skep stack backups {stack}`, or name another --target")
-    })?;
-    if let (None, Some(other)) =
-        (&flags.from, larger_before(&backups, found).filter(|other| other.size > found.size + found.size / 10))
-    {
-        eprintln!(
-            "The earlier backup of {} has {}, and this one {}. If the stack has started empty since, add --from {:.8}.",
-            time(other.at),
-            bytes(other.size),
-            bytes(found.size),
-            other.id
-        );
+async fn plan_restore(client: &Client, stack: &str, flags: &RestoreFlags) -> anyhow::Result<RestorePlan> {
+    let choice = RestoreChoice {
+        target: flags.job.target.clone().unwrap_or_default(),
+        from: flags.from.clone(),
+        at: flags.at.as_deref().map(parse_time).transpose()?,
+        into: flags.into.clone(),
+    };
+    match client.post(&format!("{}/restore-plan", route(stack)), &choice).await {
+        Err(error) if is_not_found(&error) => Err(earlier_manager("restore a stack")),
+        answer => serde_json::from_slice(&answer?).context("the daemon's plan has an unexpected form"),
     }
-    let what = format!("the backup {:.8} of {}", found.id, time(found.at));
-    Ok((Restore { target, point: found.id.clone(), ..Restore::default() }, what))
 }
 
-/// The same for the snapshots of the stack's volumes. `name` may lack the number of one that skep has made.
-async fn find_snapshots(client: &Client, stack: &str, name: &str) -> anyhow::Result<(Restore, String)> {
-    let SnapshotList { mut snapshots, warnings } = client.get("/skep/snapshots").await?;
-    let services = service_names(client, stack).await?;
-    let copies = client.get::<Vec<VolumeCopy>>("/skep/volumes").await?;
-    ensure!(
-        !services.is_empty(),
-        "the stack {stack} has no services: restore single volumes with `skep volume restore`"
-    );
-    let used = copies.iter().filter(|copy| copy.services.iter().any(|service| services.contains(service)));
-    let own: BTreeSet<_> = used.map(|copy| &copy.name).collect();
-    let has_name = |whole: &str| whole == name || whole.rsplit_once('-').is_some_and(|(kind, _)| kind == name);
-    snapshots.retain(|one| has_name(&one.name) && own.contains(&one.volume));
-    let last = snapshots.iter().max_by_key(|one| (one.name == name, one.at));
-    // The node that is away may have the latest.
-    if !warnings.is_empty() && last.is_none_or(|last| last.name != name) {
-        let away = printable(&warnings.join("; ")).to_string();
-        bail!("{away}: start that node, or give the whole name of a snapshot from `skep volume snapshot ls`");
-    }
-    let last =
-        last.with_context(|| format!("no volume of {stack} has a snapshot {name}: see `skep volume snapshot ls`"))?;
-    let together = snapshots.iter().filter(|one| (&one.name, &one.node) == (&last.name, &last.node));
-    let volumes = together.map(|one| one.volume.clone()).collect();
-    let what = printable(&format!("the snapshots {} on node {}", last.name, last.node)).to_string();
-    let snapshots = Some(Snapshots { stack: stack.to_owned(), node: last.node.clone(), volumes });
-    Ok((Restore { point: last.name.clone(), snapshots, ..Restore::default() }, what))
+fn describe(plan: &RestorePlan) -> String {
+    let point = &plan.restore.point;
+    let text = match (&plan.backup, &plan.restore.snapshots) {
+        (Some(backup), _) => format!("the backup {point:.8} of {}", time(backup.at)),
+        (None, Some(snapshots)) => format!("the snapshots {point} on node {}", snapshots.node),
+        (None, None) => point.clone(),
+    };
+    printable(&text).into_owned()
 }
 
 /// The points of a stack, or of all for an empty name, each with the size of all its parts.
@@ -258,24 +232,8 @@ async fn fetch(client: &Client, stack: &str, target: Option<&str>) -> anyhow::Re
     let mut list: BackupList = client
         .get(&format!("/skep/protection/points?stack={}&target={}", encode(stack), encode(target.unwrap_or_default())))
         .await?;
-    let own = |backup: Backup| {
-        let Summary { size, added, .. } =
-            Summary::of(&backup).filter(|summary| stack.is_empty() || summary.stack == stack)?;
-        Some(Backup { size, added, ..backup })
-    };
-    list.backups = list.backups.into_iter().filter_map(own).collect();
+    list.backups = points_of(list.backups, stack);
     Ok(list)
-}
-
-/// Whether the stack has services or storage.
-async fn has_anything(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    let storage: Vec<serde::de::IgnoredAny> = client.get(&format!("/skep/stacks/{}/storage", encode(stack))).await?;
-    Ok(!storage.is_empty() || !service_names(client, stack).await?.is_empty())
-}
-
-async fn service_names(client: &Client, stack: &str) -> anyhow::Result<BTreeSet<String>> {
-    let services: Vec<Value> = client.get(&services_route(&[format!("{STACK_LABEL}={stack}")])).await?;
-    Ok(services.iter().filter_map(|service| service["Spec"]["Name"].as_str()).map(str::to_owned).collect())
 }
 
 fn services_route(labels: &[String]) -> String {

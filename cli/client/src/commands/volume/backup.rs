@@ -6,7 +6,7 @@ use http::Method;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupList, BackupRequest, BackupStatus};
-use skep_proto::model::repository::{Backup, DamagedBackup, check_latest};
+use skep_proto::model::repository::{Backup, BackupChoice, DamagedBackup};
 use skep_proto::model::volume::VolumeCopy;
 use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
@@ -129,7 +129,9 @@ pub async fn remove(client: &Client, path: &str, all: &BackupList, ids: &[String
     let damaged = all.damaged.iter().map(|damaged| Backup { id: damaged.id.clone(), ..Backup::default() });
     let known: Vec<_> = damaged.chain(all.backups.iter().cloned()).collect();
     let whole = |id: &String| {
-        let found = choose(&known, Some(id), None)?.map(|backup| backup.id.clone());
+        let choice = BackupChoice { id: Some(id), at: None };
+        // A damaged backup can be removed too.
+        let found = choice.among(&known, &[], "")?.map(|backup| backup.id.clone());
         found.with_context(|| format!("{} has no backup {}; nothing was removed", all.target, printable(id)))
     };
     for id in ids.iter().map(whole).collect::<anyhow::Result<std::collections::BTreeSet<_>>>()? {
@@ -179,41 +181,12 @@ pub fn choose_intact<'a>(
     at: Option<&str>,
     option: &str,
 ) -> anyhow::Result<Option<&'a Backup>> {
-    let chosen = choose(backups, id, at)?;
-    match id {
-        Some(id) => ensure!(
-            !damaged.iter().any(|other| is_id(id) && other.id.starts_with(id)),
-            "backup {id} is damaged: choose another"
-        ),
-        None => {
-            check_latest(chosen, damaged, option).map_err(|why| anyhow::anyhow!("{}", printable(&why.to_string())))?
-        }
-    }
-    Ok(chosen)
-}
-
-/// The backup whose id begins with `id`, or else the latest one, which must not be later than `at`.
-fn choose<'a>(backups: &'a [Backup], id: Option<&str>, at: Option<&str>) -> anyhow::Result<Option<&'a Backup>> {
     let at = at.map(parse_time).transpose()?;
-    let mut fitting = backups.iter().rev().filter(|backup| {
-        id.is_none_or(|id| is_id(id) && backup.id.starts_with(id))
-            && at.is_none_or(|at| backup.at.0 / 1000 <= at.0 / 1000)
-    });
-    let chosen = fitting.next();
-    ensure!(
-        id.is_none() || fitting.next().is_none(),
-        "several backups have such an id: give more characters of the id"
-    );
-    Ok(chosen)
-}
-
-/// Whether the text can be the beginning of a backup's id.
-pub fn is_id(text: &str) -> bool {
-    text.len() >= 4 && text.chars().all(|c| c.is_ascii_hexdigit())
+    Ok(BackupChoice { id, at }.among(backups, damaged, option)?)
 }
 
 /// RFC 3339, or a date and a time in this machine's zone.
-fn parse_time(text: &str) -> anyhow::Result<Timestamp> {
+pub fn parse_time(text: &str) -> anyhow::Result<Timestamp> {
     let local = || {
         text.parse::<jiff::civil::DateTime>()?.to_zoned_datetime(jiff::tz::TimeZone::system()).map(|at| at.timestamp())
     };
@@ -239,7 +212,8 @@ mod tests {
         let backup =
             |id: &str, seconds: u64| Backup { id: id.into(), at: Timestamp(seconds * 1000 + 500), ..Backup::default() };
         let all = [backup("aaaa01", 60), backup("aaaa02", 120), backup("bbbb03", 180)];
-        let choose = |id, at| choose(&all, id, at).map(|chosen| chosen.map(|backup| &*backup.id)).ok();
+        let choose =
+            |id, at| choose_intact(&all, &[], id, at, "--from").map(|chosen| chosen.map(|backup| &*backup.id)).ok();
         assert_eq!(choose(None, None), Some(Some("bbbb03")));
         assert_eq!(choose(Some("aaaa01"), None), Some(Some("aaaa01")));
         assert_eq!(choose(None, Some("1970-01-01T00:02:00Z")), Some(Some("aaaa02")));

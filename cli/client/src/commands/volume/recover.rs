@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use skep_proto::model::recovery::{Origin, RecoveryRequest, SnapshotList};
-use skep_proto::model::repository::larger_before;
+use skep_proto::model::repository::{is_backup_id, larger_before};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 
@@ -123,7 +123,7 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
                 let what = format!("the snapshot {name} of {}", time(found.at));
                 return Ok((request(Origin { volume, target: String::new(), name: found.name }, found.node), what));
             }
-            Err(why) if !backup::is_id(name) => bail!("{}", printable(&why.to_string())),
+            Err(why) if !is_backup_id(name) => bail!("{}", printable(&why.to_string())),
             Err(_) => {}
         }
     }
