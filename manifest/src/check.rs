@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_docker_json::requests;
-use skep_docker_json::spec::validate;
 use skep_proto::model::FileKind;
 use skep_proto::model::service::{EndpointMode, PortConfig, Protocol, PublishMode};
+use skep_proto::model::validate;
 use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
 use skep_proto::reference;
 use skep_proto::settings::{self, mistakes};
@@ -145,7 +145,7 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
     let has_images = !spec.task.containers.is_empty() && spec.task.containers.iter().all(|c| !c.image.is_empty());
     if faults.is_empty() && has_images {
         let read = requests::read_service_spec(requests::service_spec(spec));
-        faults.extend(read.and_then(|spec| validate::service(&spec)).err().map(|error| error.to_string()));
+        faults.extend(read.and_then(|spec| Ok(validate::service(&spec)?)).err().map(|error| error.to_string()));
     }
     faults
 }

@@ -19,6 +19,7 @@ pub mod platform;
 pub mod quantity;
 pub mod reference;
 pub mod settings;
+pub mod signal;
 pub mod template;
 pub mod text;
 pub mod units;

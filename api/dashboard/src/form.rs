@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use skep_docker_json::spec::validate;
 use skep_proto::model::Availability;
 use skep_proto::model::action::Action;
+use skep_proto::model::validate;
 
 /// The fields that describe an action completely.
 pub fn fields(action: &Action) -> Vec<(&'static str, String)> {

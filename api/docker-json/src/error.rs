@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use skep_proto::model::validate::InvalidSpec;
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     #[error("{0}")]
@@ -11,6 +13,12 @@ pub enum RequestError {
     Unsupported(String),
 }
 
+impl From<InvalidSpec> for RequestError {
+    fn from(error: InvalidSpec) -> Self {
+        Self::Invalid(error.0)
+    }
+}
+
 impl RequestError {
     pub fn bad_request(message: impl Display) -> Self {
         Self::Invalid(message.to_string())
@@ -18,7 +26,7 @@ impl RequestError {
 
     /// An invalid spec, with Swarm's prefix.
     pub fn invalid_argument(message: impl Display) -> Self {
-        Self::Invalid(format!("rpc error: code = InvalidArgument desc = {message}"))
+        InvalidSpec::of_swarm(message).into()
     }
 
     /// `thing` is the subject of the message.

@@ -4,7 +4,6 @@
 //! [`requests`] builds request bodies for clients. [`stdcopy`] and [`detach`] are the formats of hijacked connections.
 
 pub mod as_json;
-pub mod credentials;
 pub mod decode;
 pub mod detach;
 pub mod disk_usage;
@@ -12,7 +11,6 @@ mod error;
 pub mod fields;
 pub mod plan;
 pub mod requests;
-pub mod signal;
 pub mod spec;
 pub mod stack;
 pub mod stdcopy;

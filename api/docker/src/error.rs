@@ -15,6 +15,7 @@ use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
 use skep_operations::BackendError;
 use skep_proto::ControlError;
+use skep_proto::model::validate::InvalidSpec;
 use skep_proto::reference::with_default_tag;
 use skep_stack::StackError;
 
@@ -140,6 +141,12 @@ impl From<RequestError> for ApiError {
             RequestError::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
         };
         Self::new(status, error.to_string())
+    }
+}
+
+impl From<InvalidSpec> for ApiError {
+    fn from(error: InvalidSpec) -> Self {
+        Self::bad_request(error.0)
     }
 }
 

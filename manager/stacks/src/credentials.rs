@@ -1,8 +1,8 @@
 //! The credentials with which an apply looks up an image.
 
 use skep_core::view::View;
-use skep_docker_json::credentials::Credentials;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::model::credentials::Credentials;
 use skep_proto::reference::split_registry;
 
 use crate::Request;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_core::apply::{Accepted, Base64, DroppedHosts, FileContent};
-use skep_docker_json::credentials::Credentials;
 use skep_docker_json::plan::Report;
 use skep_docker_json::stack::WantedForm;
 use skep_manifest::Stack;
+use skep_proto::model::credentials::Credentials;
 use skep_proto::model::stack::plan::{How, Loss, Refusal};
 use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 

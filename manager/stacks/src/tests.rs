@@ -2,6 +2,7 @@ mod admission;
 mod environments;
 mod extensions;
 mod one_offs;
+mod specs;
 mod variables;
 
 use serde_json::json;

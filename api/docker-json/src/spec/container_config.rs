@@ -109,7 +109,7 @@ pub fn read(id: ContainerId, name: &str, request: json::ContainerCreate) -> Resu
     let links = links::read(links.as_deref().unwrap_or_default(), &mut network)?;
     let (mounts, named_mounts) = container_mounts::read(mount_keys, volumes.into_keys())?;
     let Entry { command, args, only_images_command } = read_command(entrypoint, cmd.0)?;
-    if !stop_signal.is_empty() && crate::signal::parse(&stop_signal).is_none() {
+    if !stop_signal.is_empty() && skep_proto::signal::parse(&stop_signal).is_none() {
         return Err(RequestError::bad_request(format!("Invalid signal: {stop_signal}")));
     }
     let spec = ContainerSpec {

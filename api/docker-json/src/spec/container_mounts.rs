@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::{Container, ResolvedMount};
+use skep_proto::model::validate;
 
 use super::host_keys::MountKeys;
-use super::{mount, validate};
+use super::mount;
 use crate::RequestError;
 use crate::types::Empty;
 use crate::types::container as json;

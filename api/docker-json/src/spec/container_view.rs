@@ -7,11 +7,11 @@ use skep_proto::model::container::{Driver, MountKind};
 use skep_proto::model::engine::{Container, ContainerConfig, ContainerRestart, ContainerStatus, NetworkMode};
 use skep_proto::model::isolation::{MASKED_PATHS, READONLY_PATHS};
 use skep_proto::model::{ContainerId, HealthStatus, ProbeResult, Timestamp};
+use skep_proto::signal;
 
 use super::container_spec::{show_healthcheck, show_ulimit};
 use super::endpoint_view::{bindings, network_settings, networks, ports, requested_mac};
 use super::{container_mounts, isolation, limits, links, mount, service};
-use crate::signal;
 use crate::time::{human_duration, rfc3339, rfc3339_or_zero};
 use crate::types::Empty;
 use crate::types::container as json;

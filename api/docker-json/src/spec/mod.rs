@@ -1,6 +1,7 @@
 //! Conversion between the API's JSON types and the domain model. Pure: no clock and no I/O.
 //!
-//! The `read` functions refuse values that the model cannot express; [`validate`] checks whole specs by Swarm's rules.
+//! The `read` functions refuse values that the model cannot express.
+//! [`skep_proto::model::validate`] checks whole specs by Swarm's rules.
 
 pub mod cluster;
 pub mod commit;
@@ -26,7 +27,6 @@ pub mod service;
 pub mod sharing;
 pub mod stats;
 pub mod task;
-pub mod validate;
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Conversion of mounts: the structured form of services and `--mount`, and the short form of `-v`.
 
 use skep_proto::model::container::{BindOptions, Driver, Mount, MountKind, TmpfsOptions, VolumeOptions};
+use skep_proto::model::validate;
 use skep_proto::units::parse_size;
 
 use crate::RequestError;
@@ -47,7 +48,7 @@ fn read_bind_options(options: json::BindOptions, read_only: bool) -> Result<Bind
         read_only_non_recursive,
         read_only_force_recursive,
     };
-    super::validate::bind_options(&options, read_only)?;
+    validate::bind_options(&options, read_only)?;
     Ok(options)
 }
 

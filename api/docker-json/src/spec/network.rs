@@ -8,6 +8,7 @@ use skep_proto::model::annotations::Annotations;
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::{Container, EndpointState, LocalNetwork};
 use skep_proto::model::network::{IpamConfig, Network, NetworkSpec, Subnet};
+use skep_proto::model::validate;
 use skep_proto::model::{Meta, NetworkId, Timestamp, addressing};
 
 mod status;
@@ -16,7 +17,6 @@ mod usage;
 pub use status::show_status;
 pub use usage::show_usage;
 
-use super::validate;
 use crate::RequestError;
 use crate::time::rfc3339;
 use crate::types::network as json;

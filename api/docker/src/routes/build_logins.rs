@@ -2,8 +2,8 @@
 
 use axum::extract::Request;
 use http::HeaderValue;
-use skep_docker_json::credentials::Credentials;
 use skep_docker_json::types::image::STACK_HEADER;
+use skep_proto::model::credentials::Credentials;
 use skep_proto::model::registry_auth::Logins;
 use skep_stack::StackLimit;
 

@@ -10,9 +10,10 @@ use serde::Deserialize;
 use skep_backend::engine::{AttachStreams, WaitCondition};
 use skep_docker_json::detach::Detach;
 use skep_docker_json::spec::{container_config, container_view};
+use skep_docker_json::time;
 use skep_docker_json::types::container as json;
-use skep_docker_json::{signal, time};
 use skep_proto::model::engine::{ContainerStatus, LogLine, LogQuery};
+use skep_proto::signal;
 
 use super::container_list::size_of;
 use crate::error::ApiError;

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::Deserialize;
 use skep_control::ObjectFilter;
-use skep_docker_json::spec::validate;
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::service as json_service;
 use skep_docker_json::types::swarm as json;
 use skep_proto::model::annotations::Annotations;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{Config, ConfigSpec, Secret, SecretData, SecretSpec};
+use skep_proto::model::validate;
 
 use crate::error::ApiError;
 use crate::extract::{Filters, Json, Query, object_version};

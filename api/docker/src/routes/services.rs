@@ -10,13 +10,14 @@ use serde::Deserialize;
 use skep_control::{ControlPlane, ObjectFilter};
 use skep_core::admission::services::ServiceUpdate;
 use skep_core::stacks::Resolve;
-use skep_docker_json::credentials::Credentials;
-use skep_docker_json::spec::{service, validate};
+use skep_docker_json::spec::service;
 use skep_docker_json::types::service as json;
 use skep_proto::ControlError;
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::autoscale;
+use skep_proto::model::credentials::Credentials;
 use skep_proto::model::service::ServiceSpec;
+use skep_proto::model::validate;
 use skep_proto::reference::split_registry;
 use skep_proto::settings::{mistakes, normalise_service};
 

@@ -4,8 +4,8 @@
 use serde_json::Value;
 use skep_docker_json::fields::{canonical, diff, shown};
 use skep_docker_json::requests;
-use skep_docker_json::spec::validate;
 use skep_proto::model::role::Role;
+use skep_proto::model::validate;
 use skep_proto::model::{Service, ServiceMode};
 
 use super::operate::{LAST_APPLIED, operated};

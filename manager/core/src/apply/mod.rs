@@ -6,6 +6,7 @@
 //! | `observe`, `plan` | which objects change, from the files, the cluster and the last revision |
 //! | `guards` | what the plan would lose or break; `writers` and `environments` are two of its checks |
 //! | `one_offs` | which migrations and jobs run again |
+//! | `specs` | whether the Docker API would accept each spec, and which credentials it gets |
 //! | `order`, `trial` | an order of the changes that the admission accepts |
 //! | `begin` | the release: what it waits for, takes over, and keeps for an undo |
 //!
@@ -24,6 +25,7 @@ pub mod one_offs;
 mod order;
 pub mod plan;
 mod proposal;
+pub mod specs;
 pub(crate) mod storage;
 mod trial;
 mod writers;
@@ -38,6 +40,7 @@ use skep_proto::model::stack::StackChange;
 use skep_proto::model::stack::plan::{Loss, Plan, PlanStep, Refusal};
 use skep_proto::model::stack::revision::{Revision, are_same};
 use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::validate::InvalidSpec;
 use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
 pub use self::change::{ApplyChange, Object, Outdated, Restore, digest, successors};
@@ -195,13 +198,17 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &View) 
 
 fn change_for(step: &PlanStep, proposal: &Proposal<'_>, state: &View) -> Result<ApplyChange, Refusal> {
     Ok(match step {
-        PlanStep::MakeNetwork { name, spec } => ApplyChange::new(name, Object::Network(proposal.rules.network(spec)?)),
+        PlanStep::MakeNetwork { name, spec } => {
+            let spec = specs::network(spec).map_err(|why| invalid_spec("network", &spec.annotations.name, &why))?;
+            ApplyChange::new(name, Object::Network(spec))
+        }
         PlanStep::MakeFile { kind, name, file } => {
             let file = new_file(*kind, name, *file, proposal);
             ApplyChange::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
         }
         PlanStep::MakeService { name, spec, .. } | PlanStep::ChangeService { name, spec, .. } => {
-            let spec = Box::new(proposal.rules.service(spec)?);
+            let checked = specs::service(spec, proposal);
+            let spec = Box::new(checked.map_err(|why| invalid_spec("service", &spec.annotations.name, &why))?);
             let present = state.service_named(name);
             let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
             let successors = present.map(|present| successors(&present)).unwrap_or_default();
@@ -214,6 +221,10 @@ fn change_for(step: &PlanStep, proposal: &Proposal<'_>, state: &View) -> Result<
         PlanStep::RemoveNetwork { name, id } => ApplyChange::new(name, Object::NoNetwork(id.clone())),
         PlanStep::RemoveFile { kind, name, id } => ApplyChange::new(name, Object::NoFile(*kind, id.clone())),
     })
+}
+
+fn invalid_spec(kind: &str, name: &str, why: &InvalidSpec) -> Refusal {
+    Refusal { about: name.to_owned(), message: format!("the {kind} {name}: {why}") }
 }
 
 fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>) -> Result<Object, String> {

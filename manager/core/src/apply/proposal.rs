@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use skep_proto::model::NetworkSpec;
 use skep_proto::model::document::Kind;
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::stack::plan::{How, Loss, Plan, Refusal};
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::stack::revision::Revision;
 use skep_proto::model::stack::wanted::Wanted;
-use skep_proto::model::{NetworkSpec, ServiceSpec};
 use skep_proto::text::listed;
 
 use super::{ApplyChange, FileContent, Takeover};
@@ -34,16 +34,11 @@ pub struct Proposal<'a> {
     pub accepted_losses: &'a BTreeSet<String>,
     /// Set only for a restore: the one-offs that had completed when the restored data was saved.
     pub completed: Option<&'a BTreeSet<String>>,
-    pub rules: &'a dyn SpecRules,
+    /// Registry credentials by service, as values of `X-Registry-Config`.
+    pub credentials: &'a BTreeMap<String, String>,
+    /// Those of the user, for images that have none above.
+    pub user_credentials: &'a str,
     pub read_replaced: ReadReplaced,
-}
-
-/// What the Docker API demands of every spec that it writes. A merge with manual changes can produce one that no client
-/// has sent. The caller supplies these rules, because they are in `api/docker-json`, which the core does not link.
-pub trait SpecRules {
-    /// Returns the spec with its registry credentials.
-    fn service(&self, spec: &ServiceSpec) -> Result<ServiceSpec, Refusal>;
-    fn network(&self, spec: &NetworkSpec) -> Result<NetworkSpec, Refusal>;
 }
 
 /// What the API has found out before the plan, from nodes, registries and backup targets.

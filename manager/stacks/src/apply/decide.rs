@@ -83,7 +83,8 @@ impl Request {
             stop_at_dropped_hosts: self.stop_at_dropped_hosts,
             accepted_losses: &self.accepted_losses,
             completed: self.completed.as_ref(),
-            rules: self,
+            credentials: &self.credentials,
+            user_credentials: &self.user_credentials,
             read_replaced: crate::release::replaced::read,
         }
     }

@@ -15,7 +15,6 @@ pub(crate) mod admit;
 mod complete;
 pub(crate) mod decide;
 mod gather;
-mod specs;
 mod write;
 
 use std::ops::ControlFlow::{Break, Continue};

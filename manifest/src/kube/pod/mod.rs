@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use skep_docker_json::credentials::Credentials;
 use skep_proto::model::container::DnsConfig;
+use skep_proto::model::credentials::Credentials;
 use skep_proto::model::kube::placement::WeightedTerm;
 use skep_proto::model::pod::{PodContainer, Role};
 use skep_proto::model::service::{PortConfig, Protocol};

@@ -3,8 +3,8 @@
 //! Credentials are sent to the managers with the service. Plans, revisions and inspections do not contain them.
 
 use serde_json::Value;
-use skep_docker_json::credentials::Credentials;
 use skep_proto::model::FileKind;
+use skep_proto::model::credentials::Credentials;
 
 use super::Context;
 use crate::decode::{items, text};

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::task::{Limits, Reservations, Resources};
+use skep_proto::model::validate;
 
 use crate::RequestError;
-use crate::spec::{limits, validate};
+use crate::spec::limits;
 use crate::types::service as json;
 
 /// The settings of swap are stored in `container`, the task's first one.

@@ -6,9 +6,9 @@ use anyhow::{Context, anyhow, bail};
 use http::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
-use skep_docker_json::credentials::Credentials;
 use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::model::credentials::Credentials;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::settings::Values;
 use skep_stack::{

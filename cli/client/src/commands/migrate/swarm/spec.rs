@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 use skep_docker_json::requests::{each_reference, read_service_spec};
-use skep_docker_json::spec::validate;
 use skep_proto::model::SecretId;
+use skep_proto::model::validate;
 
 use crate::commands::text;
 

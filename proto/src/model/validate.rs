@@ -2,23 +2,37 @@
 //! cluster's state, such as names and ports in use.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
-use skep_proto::model::container::{BindOptions, ContainerSpec, Mount, MountKind};
-use skep_proto::model::service::{EndpointMode, EndpointSpec, PublishMode, ServiceMode, ServiceSpec};
-use skep_proto::model::task::{Limits, Reservations, TaskSpec};
-use skep_proto::reference;
-
-use crate::RequestError;
+use crate::model::container::{BindOptions, ContainerSpec, Mount, MountKind};
+use crate::model::service::{EndpointMode, EndpointSpec, PublishMode, ServiceMode, ServiceSpec};
+use crate::model::task::{Limits, Reservations, TaskSpec};
+use crate::reference;
 
 /// Smallest CPU limit that can be enforced, in nano-CPUs.
 const MIN_NANO_CPUS: i64 = 1_000_000;
 /// Smallest memory in which a process can start, in bytes.
 const MIN_MEMORY: i64 = 4 << 20;
 
-///
+/// The rule that a spec breaks. Docker's clients match some of these texts.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSpec(pub String);
+
+impl InvalidSpec {
+    pub fn new(message: impl Display) -> Self {
+        Self(message.to_string())
+    }
+
+    /// With the prefix that Swarm's messages have.
+    pub fn of_swarm(message: impl Display) -> Self {
+        Self(format!("rpc error: code = InvalidArgument desc = {message}"))
+    }
+}
+
 /// # Errors
-/// 400 with Swarm's message for the first broken rule.
-pub fn service(spec: &ServiceSpec) -> Result<(), RequestError> {
+/// With Swarm's message for the first broken rule.
+pub fn service(spec: &ServiceSpec) -> Result<(), InvalidSpec> {
     dns_name("service", &spec.annotations.name)?;
     task(&spec.task)?;
     if let Some(endpoint) = &spec.endpoint {
@@ -26,31 +40,31 @@ pub fn service(spec: &ServiceSpec) -> Result<(), RequestError> {
     }
     let job = matches!(spec.mode, ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob);
     if job && (spec.update.is_some() || spec.rollback.is_some()) {
-        return Err(RequestError::invalid_argument("Jobs may not have an update config"));
+        return Err(InvalidSpec::of_swarm("Jobs may not have an update config"));
     }
     Ok(())
 }
 
 /// # Errors
-/// 400 with Docker's message, if the options do not fit a mount that is `read_only` or not.
-pub fn bind_options(options: &BindOptions, read_only: bool) -> Result<(), RequestError> {
+/// With Docker's message, if the options do not fit a mount that is `read_only` or not.
+pub fn bind_options(options: &BindOptions, read_only: bool) -> Result<(), InvalidSpec> {
     let has_both = options.read_only_non_recursive && options.read_only_force_recursive;
     let has_one = options.read_only_non_recursive || options.read_only_force_recursive;
     if has_both || (has_one && (!read_only || options.non_recursive)) {
         let text = "invalid mount config for type \"bind\": ReadOnlyNonRecursive and ReadOnlyForceRecursive are for \
                     read-only mounts with those below them, one of the two at a time";
-        return Err(RequestError::bad_request(text));
+        return Err(InvalidSpec::new(text));
     }
     Ok(())
 }
 
 /// # Errors
-/// 400, if swap is limited and memory is not.
-pub fn swap(bytes: Option<i64>, limits: Option<&Limits>) -> Result<(), RequestError> {
+/// If swap is limited and memory is not.
+pub fn swap(bytes: Option<i64>, limits: Option<&Limits>) -> Result<(), InvalidSpec> {
     let has_memory_limit = limits.is_some_and(|limits| limits.memory > 0);
     if bytes.is_some_and(|bytes| bytes >= 0) && !has_memory_limit {
         let text = "memory swap provided, but no memory-limit was set: add --limit-memory";
-        return Err(RequestError::invalid_argument(text));
+        return Err(InvalidSpec::of_swarm(text));
     }
     Ok(())
 }
@@ -58,18 +72,18 @@ pub fn swap(bytes: Option<i64>, limits: Option<&Limits>) -> Result<(), RequestEr
 /// Checks a name that is also used as a DNS label (RFC 1123, section 2.1).
 ///
 /// # Errors
-/// 400 with Swarm's message.
-pub fn dns_name(_kind: &str, name: &str) -> Result<(), RequestError> {
+/// With Swarm's message.
+pub fn dns_name(_kind: &str, name: &str) -> Result<(), InvalidSpec> {
     let alphanumeric = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     if name.is_empty() {
-        return Err(RequestError::invalid_argument("meta: name must be provided"));
+        return Err(InvalidSpec::of_swarm("meta: name must be provided"));
     }
     if name.len() > 63 {
-        return Err(RequestError::invalid_argument("name must be 63 characters or fewer"));
+        return Err(InvalidSpec::of_swarm("name must be 63 characters or fewer"));
     }
     let inner = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     if !inner || !alphanumeric(name.chars().next()) || !alphanumeric(name.chars().last()) {
-        return Err(RequestError::invalid_argument("name must be valid as a DNS name component"));
+        return Err(InvalidSpec::of_swarm("name must be valid as a DNS name component"));
     }
     Ok(())
 }
@@ -77,26 +91,26 @@ pub fn dns_name(_kind: &str, name: &str) -> Result<(), RequestError> {
 /// Checks the name of a secret or config.
 ///
 /// # Errors
-/// 400 with Swarm's message.
-pub fn file_name(name: &str) -> Result<(), RequestError> {
+/// With Swarm's message.
+pub fn file_name(name: &str) -> Result<(), InvalidSpec> {
     let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     let inner = name.chars().all(|c| c.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&c));
     if name.len() > 64 || !inner || !edge(name.chars().next()) || !edge(name.chars().last()) {
-        return Err(RequestError::invalid_argument(
+        return Err(InvalidSpec::of_swarm(
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
         ));
     }
     Ok(())
 }
 
-fn task(task: &TaskSpec) -> Result<(), RequestError> {
+fn task(task: &TaskSpec) -> Result<(), InvalidSpec> {
     for container in &task.containers {
         self::container(container)?;
     }
     if let Some(Limits { nano_cpus, memory, pids }) = &task.resources.limits {
         resource(*nano_cpus, *memory)?;
         if *pids < 0 {
-            return Err(RequestError::invalid_argument(format!("invalid pids limit {pids}: must not be negative")));
+            return Err(InvalidSpec::of_swarm(format!("invalid pids limit {pids}: must not be negative")));
         }
     }
     if let Some(Reservations { nano_cpus, memory, .. }) = &task.resources.reservations {
@@ -107,30 +121,30 @@ fn task(task: &TaskSpec) -> Result<(), RequestError> {
     }
     let targets: BTreeSet<&str> = task.networks.iter().map(|n| n.target.as_str()).collect();
     if targets.len() != task.networks.len() {
-        return Err(RequestError::invalid_argument("networks must be unique: a service joins a network once"));
+        return Err(InvalidSpec::of_swarm("networks must be unique: a service joins a network once"));
     }
     Ok(())
 }
 
-fn resource(nano_cpus: i64, memory: i64) -> Result<(), RequestError> {
+fn resource(nano_cpus: i64, memory: i64) -> Result<(), InvalidSpec> {
     if nano_cpus != 0 && nano_cpus < MIN_NANO_CPUS {
         #[allow(clippy::cast_precision_loss)] // for people only
         let cpus = nano_cpus as f64 / 1e9;
-        return Err(RequestError::invalid_argument(format!("invalid cpu value {cpus}: Must be at least 0.001")));
+        return Err(InvalidSpec::of_swarm(format!("invalid cpu value {cpus}: Must be at least 0.001")));
     }
     if memory != 0 && memory < MIN_MEMORY {
-        return Err(RequestError::invalid_argument(format!("invalid memory value {memory}: Must be at least 4MiB")));
+        return Err(InvalidSpec::of_swarm(format!("invalid memory value {memory}: Must be at least 4MiB")));
     }
     Ok(())
 }
 
-fn container(spec: &ContainerSpec) -> Result<(), RequestError> {
+fn container(spec: &ContainerSpec) -> Result<(), InvalidSpec> {
     image_reference(&spec.image)?;
-    mounts(&spec.mounts).map_err(|text| RequestError::invalid_argument(format!("ContainerSpec: {text}")))?;
+    mounts(&spec.mounts).map_err(|text| InvalidSpec::of_swarm(format!("ContainerSpec: {text}")))?;
     spec.check_etc_texts(spec.host_options.as_ref().map_or("", |options| &options.domainname))
-        .map_err(|text| RequestError::invalid_argument(format!("ContainerSpec: {text}")))?;
+        .map_err(|text| InvalidSpec::of_swarm(format!("ContainerSpec: {text}")))?;
     if !spec.stop_signal.is_empty() && crate::signal::parse(&spec.stop_signal).is_none() {
-        return Err(RequestError::invalid_argument(format!("ContainerSpec: invalid stop signal {}", spec.stop_signal)));
+        return Err(InvalidSpec::of_swarm(format!("ContainerSpec: invalid stop signal {}", spec.stop_signal)));
     }
     unique_targets("secret", spec.secrets.iter().map(|s| (s.name.as_str(), s.file.as_ref().map(|f| f.name.as_str()))))?;
     unique_targets("config", spec.configs.iter().map(|c| (c.name.as_str(), c.file.as_ref().map(|f| f.name.as_str()))))
@@ -139,14 +153,14 @@ fn container(spec: &ContainerSpec) -> Result<(), RequestError> {
 fn unique_targets<'a>(
     kind: &str,
     references: impl Iterator<Item = (&'a str, Option<&'a str>)>,
-) -> Result<(), RequestError> {
+) -> Result<(), InvalidSpec> {
     let mut seen: std::collections::BTreeMap<&str, &str> = Default::default();
     for (name, target) in references {
         let Some(target) = target else {
-            return Err(RequestError::invalid_argument(format!("malformed {kind} reference, no target provided")));
+            return Err(InvalidSpec::of_swarm(format!("malformed {kind} reference, no target provided")));
         };
         if let Some(other) = seen.insert(target, name) {
-            return Err(RequestError::invalid_argument(format!(
+            return Err(InvalidSpec::of_swarm(format!(
                 "{kind} references '{other}' and '{name}' have a conflicting target: '{target}'"
             )));
         }
@@ -157,15 +171,13 @@ fn unique_targets<'a>(
 /// Checks the format of an image reference: `[HOST[:PORT]/]PATH[:TAG][@DIGEST]`.
 ///
 /// # Errors
-/// 400 with Swarm's message.
-pub fn image_reference(image: &str) -> Result<(), RequestError> {
+/// With Swarm's message.
+pub fn image_reference(image: &str) -> Result<(), InvalidSpec> {
     if image.is_empty() {
-        return Err(RequestError::invalid_argument("ContainerSpec: image reference must be provided"));
+        return Err(InvalidSpec::of_swarm("ContainerSpec: image reference must be provided"));
     }
     if !reference::is_plausible(image) {
-        return Err(RequestError::invalid_argument(format!(
-            "ContainerSpec: \"{image}\" is not a valid repository/tag"
-        )));
+        return Err(InvalidSpec::of_swarm(format!("ContainerSpec: \"{image}\" is not a valid repository/tag")));
     }
     Ok(())
 }
@@ -222,29 +234,29 @@ fn wrong_volume_name(name: &str) -> Option<String> {
 }
 
 /// Checks the format of a constraint: `KEY==VALUE` or `KEY!=VALUE` (swarmkit `manager/constraint`).
-fn constraint(expression: &str) -> Result<(), RequestError> {
+fn constraint(expression: &str) -> Result<(), InvalidSpec> {
     let (key, value) = expression
         .split_once("!=")
         .or_else(|| expression.split_once("=="))
-        .ok_or_else(|| RequestError::invalid_argument("constraint expected one operator from ==, !="))?;
+        .ok_or_else(|| InvalidSpec::of_swarm("constraint expected one operator from ==, !="))?;
     let key = key.trim();
     let value = value.trim();
     let in_key = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.', '/'].contains(&c);
     if !key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !key.chars().all(in_key) {
-        return Err(RequestError::invalid_argument(format!("key '{key}' is invalid")));
+        return Err(InvalidSpec::of_swarm(format!("key '{key}' is invalid")));
     }
     let in_value = |c: char| c.is_ascii_alphanumeric() || "-_.:/\\+@$*^|()?!%~, &<>{}[]=\"'#".contains(c);
     if value.is_empty() || !value.chars().all(in_value) {
-        return Err(RequestError::invalid_argument(format!("value '{value}' is invalid")));
+        return Err(InvalidSpec::of_swarm(format!("value '{value}' is invalid")));
     }
     Ok(())
 }
 
-fn endpoint(endpoint: &EndpointSpec) -> Result<(), RequestError> {
+fn endpoint(endpoint: &EndpointSpec) -> Result<(), InvalidSpec> {
     let mut published = std::collections::BTreeMap::new();
     for port in &endpoint.ports {
         if endpoint.mode == EndpointMode::DnsRoundRobin && port.mode == PublishMode::Ingress {
-            return Err(RequestError::invalid_argument(
+            return Err(InvalidSpec::of_swarm(
                 "EndpointSpec: port published with ingress mode can't be used with dnsrr mode",
             ));
         }
@@ -252,7 +264,7 @@ fn endpoint(endpoint: &EndpointSpec) -> Result<(), RequestError> {
         if let Some(number) = port.published
             && *published.entry((port.protocol, number, port.mode, port.address)).or_insert(port.target) != port.target
         {
-            return Err(RequestError::invalid_argument("EndpointSpec: duplicate published ports provided"));
+            return Err(InvalidSpec::of_swarm("EndpointSpec: duplicate published ports provided"));
         }
     }
     Ok(())

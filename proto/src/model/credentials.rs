@@ -7,10 +7,9 @@ use std::fmt;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
 use serde_json::{Map, Value, json};
-use skep_proto::model::container::RegistryAuth;
-use skep_proto::reference::{
-    DEFAULT_REGISTRY, DEFAULT_REGISTRY_HOST, DEFAULT_SERVER, Parts, server_host, split_registry,
-};
+
+use crate::model::container::RegistryAuth;
+use crate::reference::{DEFAULT_REGISTRY, DEFAULT_REGISTRY_HOST, DEFAULT_SERVER, Parts, server_host, split_registry};
 
 /// Credentials by registry. `Debug` does not print them.
 #[derive(Clone, Default, PartialEq, Eq)]
