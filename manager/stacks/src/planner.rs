@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_core::release::{NeedsReplaced, ReleaseSteps, ReplacedByRelease};
 use skep_core::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
 use skep_core::view::View;
 use skep_proto::model::Timestamp;
@@ -33,13 +34,12 @@ impl StackPlanner for Releases {
     }
 
     fn plan(&self, state: &Arc<View>, stack: &str, now: Timestamp) -> StackPlan {
-        let (actions, recheck_at) = match skep_core::release::plan(state, stack, replaced::read, now) {
-            (_, None) => {
-                let (steps, next) = upkeep::plan(state, stack, now);
-                (steps.into_iter().map(Action::from).collect(), next)
-            }
-            of_open_releases => of_open_releases,
-        };
+        let ReleaseSteps { mut actions, mut recheck_at } = plan_open_releases(state, stack, now);
+        if recheck_at.is_none() {
+            let (steps, next) = upkeep::plan(state, stack, now);
+            actions = steps.into_iter().map(Action::from).collect();
+            recheck_at = next;
+        }
         // An apply has pinned its images.
         StackPlan { actions, recheck_at, resolve: Resolve::Never }
     }
@@ -53,5 +53,18 @@ impl StackPlanner for Releases {
         let why = failure.error.to_string();
         let changing = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing);
         changing.and_then(|one| one.give_up(state, &why, now)).into_iter().map(Action::from).collect()
+    }
+}
+
+/// Unpacks only what the core asks for, because an open release is planned several times a second.
+fn plan_open_releases(state: &View, stack: &str, now: Timestamp) -> ReleaseSteps {
+    let mut unpacked = ReplacedByRelease::new();
+    loop {
+        match skep_core::release::plan(state, stack, &unpacked, now) {
+            Ok(steps) => return steps,
+            Err(NeedsReplaced(one)) => {
+                unpacked.insert(one.release.number, replaced::read(&one));
+            }
+        }
     }
 }

@@ -386,8 +386,10 @@ fn the_plan_and_the_store_agree_on_whether_tasks_are_replaced() {
         cluster.apply(&file(before));
         let request = cluster.request(&file(after));
         let version = cluster.service("demo_web").spec_version;
+        let state = cluster.state();
+        let replaced = crate::release::replaced::of_open_releases(&state, cluster.stack);
         let decision =
-            skep_core::apply::decide(&request.proposal(), cluster.history(), Default::default(), &cluster.state());
+            skep_core::apply::decide(&request.proposal(), cluster.history(), &replaced, Default::default(), &state);
         let steps = decision.unwrap().plan.steps;
         let is_planned = steps.iter().any(|step| {
             matches!(step, skep_proto::model::stack::plan::PlanStep::ChangeService { replaces_tasks: true, .. })

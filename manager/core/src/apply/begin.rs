@@ -6,12 +6,14 @@ use skep_proto::model::dependency::Condition;
 use skep_proto::model::stack::plan::{Plan, PlanStep};
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Service, ServiceSpec, Timestamp};
+use skep_proto::model::{Service, ServiceSpec};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
 use crate::apply::{Accepted, History, NewRelease, Proposal, Takeover};
-use crate::release::{Earlier, Member, Replaced, STARTED, StoredRelease, beginnings, next_number, with_network_names};
+use crate::release::{
+    Earlier, Member, Replaced, ReplacedByRelease, STARTED, StoredRelease, beginnings, next_number, with_network_names,
+};
 use crate::view::View;
 
 /// A release has the same number as its revision, unless it repeats that revision after a later one was removed.
@@ -54,9 +56,10 @@ pub fn release(
     accepted: &Accepted,
     number: Number,
     takeover: Takeover,
+    of_open_releases: &ReplacedByRelease,
     state: &View,
-    now: Timestamp,
 ) -> NewRelease {
+    let now = state.now();
     let unwritten = |name: &str| match Member::of(state, name, now) {
         Some(member) if member.is_rolled_back() => Part::RolledBackBefore,
         Some(_) | None => Part::Awaited,
@@ -119,7 +122,7 @@ pub fn release(
         }
         replaced
             .retain(|_, one| has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created));
-        let before = (proposal.read_replaced)(other);
+        let before = of_open_releases.get(&other.release.number).map(Vec::as_slice).unwrap_or_default();
         // An undo does not bring back a service whose storage has passed to a service that has served, because both
         // would write to that storage.
         let served = other.release.services.keys().filter(|name| has_served(name));

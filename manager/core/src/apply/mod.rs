@@ -50,15 +50,18 @@ pub use self::files::{File, FileContent, files};
 pub use self::history::History;
 use self::plan::{Observed, plan, remembered};
 pub use self::proposal::*;
+use crate::release::ReplacedByRelease;
 use crate::view::View;
 
-/// Plans an apply, tries it on a copy, and returns what is to be written.
+/// Plans an apply, tries it on a copy, and returns what is to be written. `replaced` must have all open releases of
+/// the stack.
 ///
 /// # Errors
 /// If the stack's document cannot be read.
 pub fn decide(
     proposal: &Proposal<'_>,
     mut history: History,
+    replaced: &ReplacedByRelease,
     remarks: Remarks,
     state: &View,
 ) -> Result<Decision, Unreadable> {
@@ -122,7 +125,7 @@ pub fn decide(
     let writes = !changes.is_empty() || revision.is_some();
     accepted.release = if writes { None } else { begin::running(state, &wanted.name, accepted.revision) };
     let apply = (writes || (accepted.release.is_none() && !accepted.awaited.is_empty())).then(|| {
-        let release = begin::release(proposal, &plan, &accepted, number, remarks.takeover, state, state.now());
+        let release = begin::release(proposal, &plan, &accepted, number, remarks.takeover, replaced, state);
         Apply { release, revision, displaced, changes, unneeded }
     });
     Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: Some(accepted), apply })

@@ -15,7 +15,7 @@ use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::text::listed;
 
 use super::{ApplyChange, FileContent, Takeover};
-use crate::release::{Beginnings, ReadReplaced, Replaced};
+use crate::release::{Beginnings, Replaced};
 use crate::view::View;
 
 pub struct Proposal<'a> {
@@ -38,7 +38,6 @@ pub struct Proposal<'a> {
     pub credentials: &'a BTreeMap<String, String>,
     /// Those of the user, for images that have none above.
     pub user_credentials: &'a str,
-    pub read_replaced: ReadReplaced,
 }
 
 /// What the API has found out before the plan, from nodes, registries and backup targets.

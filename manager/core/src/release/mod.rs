@@ -28,50 +28,70 @@ use skep_proto::model::stack::release::{Release, State, Written};
 use self::judge::Verdict;
 pub use self::member::{Member, STARTED};
 pub use self::packed::{Field, PART_BYTES};
-pub use self::replaced::{Earlier, ReadReplaced, Replaced, with_network_names};
+pub use self::replaced::{Earlier, NeedsReplaced, Replaced, ReplacedByRelease, with_network_names};
 pub use self::status::{ReleaseStatus, ServiceStatus};
 pub use self::stored::*;
 use crate::stacks::Action;
 use crate::view::View;
 
-/// The intervals at which an open release is checked. The second applies once the release has not changed for a minute,
-/// and to large stacks.
-const POLL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
+/// The interval at which an open release is checked.
+const POLL: Duration = Duration::from_millis(200);
+/// The same once the release has not changed for a minute, and for large stacks.
+const SLOW_POLL: Duration = Duration::from_secs(1);
 const LARGE: usize = 100;
 
-/// Returns the leader's next steps for the open releases of a stack, and the time at which to plan again. That
-/// time is `None` if the stack has no open release.
-pub fn plan(state: &View, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
+/// The leader's next steps for the open releases of a stack.
+pub struct ReleaseSteps {
+    pub actions: Vec<Action>,
+    /// When to plan again. `None` if the stack has no open release.
+    pub recheck_at: Option<Timestamp>,
+}
+
+/// `unpacked` may be empty. Only a failure and its undo need it, so a sound release is judged without unpacking.
+///
+/// # Errors
+/// When the steps depend on a release that `unpacked` lacks.
+pub fn plan(
+    state: &View,
+    stack: &str,
+    unpacked: &ReplacedByRelease,
+    now: Timestamp,
+) -> Result<ReleaseSteps, NeedsReplaced> {
     let all = StoredRelease::all(state, stack);
     let mut open: Vec<_> = all.iter().filter(|one| one.release.state.is_open()).collect();
     // No verdict is given on a stack that is half written.
     if open.iter().any(|one| one.is_changing()) {
         open.retain(|one| one.is_changing());
     }
-    let steps =
-        open.iter().map(|one| advance(state, one, &all, read, now)).find(|steps| !steps.is_empty()).unwrap_or_default();
+    let mut actions = Vec::new();
+    for one in &open {
+        actions = advance(state, one, &all, unpacked, now)?;
+        if !actions.is_empty() {
+            break;
+        }
+    }
     let pause = |one: &&StoredRelease| {
         let is_recent = now.since(one.document.meta.updated_at) < Duration::from_secs(60);
-        if is_recent && one.release.services.len() < LARGE { POLL.0 } else { POLL.1 }
+        if is_recent && one.release.services.len() < LARGE { POLL } else { SLOW_POLL }
     };
-    (steps, open.iter().map(pause).min().map(|pause| now.after(pause)))
+    let recheck_at = open.iter().map(pause).min().map(|pause| now.after(pause));
+    Ok(ReleaseSteps { actions, recheck_at })
 }
 
 fn advance(
     state: &View,
     one: &StoredRelease,
     all: &[StoredRelease],
-    read: ReadReplaced,
+    unpacked: &ReplacedByRelease,
     now: Timestamp,
-) -> Vec<Action> {
+) -> Result<Vec<Action>, NeedsReplaced> {
     let release = &one.release;
     let meta = one.document.meta;
-    let replaced = || read(one);
     let mut others = all.iter().map(|other| &other.release);
     let successor = others.find_map(|other| Some((other.revision, *other.supersedes.get(&release.number)?)));
     let step = match (&release.state, release.written, successor) {
         (State::Undoing(failure), ..) => {
-            return undo::advance(state, one, replaced, failure, successor.is_some(), now);
+            return undo::advance(state, one, unpacked, failure, successor.is_some(), now);
         }
         _ if release.pending > 0 => (now >= meta.updated_at.after(ABANDONED_AFTER))
             .then(|| one.incomplete("the manager that was writing the apply has stopped", now)),
@@ -85,8 +105,11 @@ fn advance(
         (_, Some(written), None) => match judge::judge(state, one, written.at, now) {
             Verdict::Pending | Verdict::Serving => None,
             Verdict::Succeeded => Some(one.with_state(State::Succeeded)),
-            Verdict::Failed(failure) => Some(one.with_state(undo::decide(state, one, &replaced(), *failure, now))),
+            Verdict::Failed(failure) => {
+                let replaced = replaced::of(one, unpacked)?;
+                Some(one.with_state(undo::decide(state, one, replaced, *failure, now)))
+            }
         },
     };
-    step.into_iter().map(Action::from).collect()
+    Ok(step.into_iter().map(Action::from).collect())
 }

@@ -1,14 +1,20 @@
 //! What a release has replaced, and an undo puts back.
 
+use std::collections::BTreeMap;
+
 use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 
 use super::StoredRelease;
 use crate::view::View;
 
-/// Unpacks what a release has replaced. The caller supplies it, because the stored form holds networks in Docker's
-/// JSON, which the core does not know.
-pub type ReadReplaced = fn(&StoredRelease) -> Vec<Replaced>;
+/// What open releases have replaced, by their numbers. The caller unpacks it, because the stored form holds networks in
+/// Docker's JSON, which the core does not know.
+pub type ReplacedByRelease = BTreeMap<u64, Vec<Replaced>>;
+
+/// A plan needs what this release has replaced. The caller adds that, and asks again.
+#[derive(Debug)]
+pub struct NeedsReplaced(pub Box<StoredRelease>);
 
 /// An object as it was before a release changed or removed it.
 #[derive(Clone)]
@@ -55,6 +61,13 @@ impl Replaced {
             Earlier::Container { found, .. } => Some(found),
             Earlier::Network(_) | Earlier::Service { .. } => None,
         }
+    }
+}
+
+pub(super) fn of<'a>(one: &StoredRelease, unpacked: &'a ReplacedByRelease) -> Result<&'a [Replaced], NeedsReplaced> {
+    match unpacked.get(&one.release.number) {
+        Some(replaced) => Ok(replaced),
+        None => Err(NeedsReplaced(Box::new(one.clone()))),
     }
 }
 

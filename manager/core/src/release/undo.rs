@@ -14,7 +14,9 @@ use skep_proto::text::listed;
 
 use super::judge::is_stalled;
 use super::{status, undo_choice};
-use crate::release::{Earlier, Member, Replaced, StoredRelease, next_number, with_network_names};
+use crate::release::{
+    Earlier, Member, NeedsReplaced, Replaced, ReplacedByRelease, StoredRelease, next_number, with_network_names,
+};
 use crate::stacks::{Action, Step};
 use crate::trial::Trial;
 use crate::view::View;
@@ -77,11 +79,11 @@ pub(super) fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
 pub(super) fn advance(
     state: &View,
     one: &StoredRelease,
-    replaced: impl FnOnce() -> Vec<Replaced>,
+    unpacked: &ReplacedByRelease,
     failure: &Failure,
     is_superseded: bool,
     now: Timestamp,
-) -> Vec<Action> {
+) -> Result<Vec<Action>, NeedsReplaced> {
     let undo = &failure.undo;
     let with = |undo: Undo| Failure { undo, ..failure.clone() };
     let step = match undo.began {
@@ -94,22 +96,22 @@ pub(super) fn advance(
             Some(one.with_state(State::Undoing(with(Undo { began: Some(now), versions, ..undo.clone() }))))
         }
         Some(began) => {
-            let replaced = replaced();
             let removals = removals(state, undo);
             if !removals.is_empty() {
-                return removals;
+                return Ok(removals);
             }
+            let replaced = super::replaced::of(one, unpacked)?;
             let waiting = replaced.iter().filter(|old| one.hands_back(old));
             let waiting: Vec<_> = waiting.map(|old| old.name.clone()).collect();
-            let (steps, done) = restores(state, one, &replaced, undo);
+            let (steps, done) = restores(state, one, replaced, undo);
             // A refused step or a container can delay the end of the undo for minutes. What a user does to the other objects
             // in that time must stay.
             if !done.is_empty() && (!steps.is_empty() || !waiting.is_empty()) {
                 let done = undo.done.iter().cloned().chain(done).collect();
-                return vec![one.with_state(State::Undoing(with(Undo { done, ..undo.clone() }))).into()];
+                return Ok(vec![one.with_state(State::Undoing(with(Undo { done, ..undo.clone() }))).into()]);
             }
             if !steps.is_empty() {
-                return steps;
+                return Ok(steps);
             }
             if waiting.is_empty() {
                 let apply = Some(next_number(state, one.stack()));
@@ -120,7 +122,7 @@ pub(super) fn advance(
             }
         }
     };
-    step.into_iter().map(Action::from).collect()
+    Ok(step.into_iter().map(Action::from).collect())
 }
 
 /// Judges an undo whose changes are all written. Returns `None` while its services are still being rolled back.

@@ -55,8 +55,9 @@ pub fn plan(
     let is_outdated = history.last_number() != request.last_revision;
     remarks.notes.extend(protection::note(&request.wanted, state)?);
     remarks.notes.extend(protection::failed_restore(stack, state));
+    let replaced = release::replaced::of_open_releases(state, stack);
     let skep_core::apply::Decision { plan, refusals, warnings, dropped_hosts, accepted, mut apply } =
-        skep_core::apply::decide(&request.proposal(), history, remarks, state)?;
+        skep_core::apply::decide(&request.proposal(), history, &replaced, remarks, state)?;
     if is_outdated && accepted.is_some() {
         return Err(StackError::Conflict(stack.clone()));
     }
@@ -85,7 +86,6 @@ impl Request {
             completed: self.completed.as_ref(),
             credentials: &self.credentials,
             user_credentials: &self.user_credentials,
-            read_replaced: crate::release::replaced::read,
         }
     }
 }

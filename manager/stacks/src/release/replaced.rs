@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_core::apply::Base64;
-use skep_core::release::{Earlier, Field, Replaced, StoredRelease};
+use skep_core::release::{Earlier, Field, Replaced, ReplacedByRelease, StoredRelease};
+use skep_core::view::View;
 use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 use skep_wire::convert::{decode, encode};
@@ -53,6 +54,12 @@ pub fn pack(replaced: Vec<Replaced>) -> Vec<u8> {
 pub fn read(of: &StoredRelease) -> Vec<Replaced> {
     let Some(bytes) = of.unpack(Field::Replaced) else { return Vec::new() };
     packing::unpack::<Vec<Form>>(&bytes).unwrap_or_default().into_iter().map(Replaced::from).collect()
+}
+
+pub(crate) fn of_open_releases(state: &View, stack: &str) -> ReplacedByRelease {
+    let all = StoredRelease::all(state, stack);
+    let open = all.iter().filter(|one| one.release.state.is_open());
+    open.map(|one| (one.release.number, read(one))).collect()
 }
 
 /// Writes a spec in the store's own encoding, which unlike Docker's JSON has its registry credentials.
