@@ -70,6 +70,13 @@ pub enum ControlError {
     InvalidArgument(String),
     #[error("{0}")]
     FailedPrecondition(String),
+    /// An object cannot be removed while something uses it.
+    #[error("{text}")]
+    InUse {
+        /// As in [`Self::NotFound`], or `volume`.
+        kind: &'static str,
+        text: String,
+    },
     /// Not implemented yet.
     #[error("{0} is not supported by skep yet")]
     Unsupported(String),

@@ -175,6 +175,7 @@ impl From<ControlError> for ApiError {
             | ControlError::InvalidArgument(_)
             | ControlError::WrongUnlockKey
             | ControlError::FailedPrecondition(_)
+            | ControlError::InUse { .. }
             | ControlError::JoinRefused(_) => StatusCode::BAD_REQUEST,
             ControlError::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             // Docker answers 500 to an outdated version, and clients match the text.
@@ -189,8 +190,10 @@ impl From<ControlError> for ApiError {
             ControlError::NoLeader | ControlError::OutOfSequence => "Unknown",
             ControlError::Timeout => "DeadlineExceeded",
             ControlError::NameConflict(_) => "AlreadyExists",
-            ControlError::InvalidArgument(_) => "InvalidArgument",
-            ControlError::FailedPrecondition(_) => "FailedPrecondition",
+            ControlError::InvalidArgument(_) | ControlError::InUse { kind: "secret" | "config", .. } => {
+                "InvalidArgument"
+            }
+            ControlError::FailedPrecondition(_) | ControlError::InUse { .. } => "FailedPrecondition",
             _ => return Self::new(status, error.to_string()),
         };
         Self::new(status, format!("rpc error: code = {code} desc = {error}"))

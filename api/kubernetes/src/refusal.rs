@@ -173,8 +173,12 @@ impl From<ControlError> for Refusal {
             ControlError::NotFound { .. } => (404, "NotFound"),
             ControlError::NameConflict(_) => (409, "AlreadyExists"),
             ControlError::OutOfSequence => (409, "Conflict"),
-            ControlError::InvalidArgument(_) | ControlError::Ambiguous { .. } => (422, "Invalid"),
-            ControlError::FailedPrecondition(_) | ControlError::Unsupported(_) => (403, "Forbidden"),
+            ControlError::InvalidArgument(_)
+            | ControlError::Ambiguous { .. }
+            | ControlError::InUse { kind: "secret" | "config", .. } => (422, "Invalid"),
+            ControlError::FailedPrecondition(_) | ControlError::InUse { .. } | ControlError::Unsupported(_) => {
+                (403, "Forbidden")
+            }
             ControlError::AlreadyInSwarm
             | ControlError::NotLocked
             | ControlError::WrongUnlockKey

@@ -114,6 +114,7 @@ pub(super) fn status(error: &ControlError) -> Status {
         | ControlError::NameConflict(_)
         | ControlError::OutOfSequence
         | ControlError::FailedPrecondition(_)
+        | ControlError::InUse { .. }
         | ControlError::Unsupported(_)
         | ControlError::JoinRefused(_) => Status::failed_precondition(text),
         ControlError::Internal { .. } => Status::internal(text),

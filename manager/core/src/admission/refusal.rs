@@ -23,7 +23,7 @@ pub fn to_control_error(refusal: Refusal) -> ControlError {
         Refusal::InUse { kind, name, by } => {
             if kind == Kind::Network && by.iter().all(|user| user.parse::<TaskId>().is_ok()) {
                 let text = format!("network {name} is in use by task {}", by.join(", "));
-                return ControlError::FailedPrecondition(text);
+                return ControlError::InUse { kind: kind.as_str(), text };
             }
             let plural = if by.len() == 1 { "service" } else { "services" };
             let text = match kind {
@@ -35,11 +35,7 @@ pub fn to_control_error(refusal: Refusal) -> ControlError {
                     format!("{} {name} is in use by {}", kind.as_str(), by.join(", "))
                 }
             };
-            if kind == Kind::Network {
-                ControlError::FailedPrecondition(text)
-            } else {
-                ControlError::InvalidArgument(text)
-            }
+            ControlError::InUse { kind: kind.as_str(), text }
         }
         refusal @ (Refusal::PortInUse { .. }
         | Refusal::AddressInUse { .. }

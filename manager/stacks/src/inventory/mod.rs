@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
-use skep_control::Documents;
 use skep_control::state::Followed;
+use skep_control::{Documents, RemoteError};
 use skep_core::stack_storage::{known, of_others};
 use skep_core::view::View;
 use skep_operations::documents;
@@ -108,8 +108,13 @@ pub(crate) async fn delete(
 ) -> Result<(), StackError> {
     for (node, volumes) in copies(state, storage) {
         let Some(node) = state.node(node) else { continue };
-        let removed = deletions.remove_volumes(node.id, volumes.into_iter().collect()).await;
-        removed.map_err(|error| refused(&storage.name, &format!("node {}: {error}", node.description.hostname)))?;
+        if let Err(error) = deletions.remove_volumes(node.id, volumes.into_iter().collect()).await {
+            let text = format!("cannot delete {}: node {}: {error}", storage.name, node.description.hostname);
+            return Err(match error {
+                RemoteError::Refused(_) => ControlError::InUse { kind: "volume", text }.into(),
+                _ => ControlError::FailedPrecondition(text).into(),
+            });
+        }
     }
     forget_volumes(control, deletions, storage).await
 }

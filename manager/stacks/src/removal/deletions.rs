@@ -15,7 +15,8 @@ pub trait Deletions: Send + Sync {
     /// Kubernetes object that the service was made from.
     async fn remove_service(&self, id: ServiceId) -> Result<(), ControlError>;
 
-    /// Deletes volumes on a node. The node refuses one that a container uses.
+    /// Deletes volumes on a node. [`RemoteError::Refused`] means that a container uses one: the removal is forced, so
+    /// the node has no other reason.
     async fn remove_volumes(&self, node: NodeId, names: Vec<String>) -> Result<(), RemoteError>;
 
     /// Removes the record of a volume that no node has.

@@ -132,7 +132,9 @@ impl<'a> StackRemoval<'a> {
             loop {
                 match inventory::remove(self.documents(), self.deletions, self.stack, entry.key()).await {
                     Ok(()) | Err(StackError::NotFound(_)) => break,
-                    Err(error) if is_in_use(&error) && Instant::now() < deadline => sleep(POLL).await,
+                    Err(StackError::Control(ControlError::InUse { .. })) if Instant::now() < deadline => {
+                        sleep(POLL).await
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -154,7 +156,7 @@ impl<'a> StackRemoval<'a> {
                 Ok(()) => return Ok(()),
                 // The object has just changed, and this manager's state must catch up.
                 Err(ControlError::OutOfSequence) => drop(self.documents().current_state().await?),
-                Err(error) if is_in_use(&error) && Instant::now() < deadline => sleep(POLL).await,
+                Err(ControlError::InUse { .. }) if Instant::now() < deadline => sleep(POLL).await,
                 Err(error) => {
                     return Err(refused(format!("removing the {} {}: {error}", object.id.kind(), object.name)));
                 }
@@ -207,11 +209,6 @@ pub(crate) fn or_gone(result: Result<(), ControlError>) -> Result<(), ControlErr
         Err(ControlError::NotFound { .. }) => Ok(()),
         result => result,
     }
-}
-
-/// The store and the nodes say so only in Docker's words.
-fn is_in_use(error: &impl ToString) -> bool {
-    error.to_string().contains("in use")
 }
 
 fn refused(why: String) -> StackError {
