@@ -103,18 +103,29 @@ pub async fn change(control: &dyn Documents, stack: &str, change: &SettingsChang
 /// # Errors
 /// Those of the store.
 pub async fn end(control: &dyn Documents, stack: &str) -> Result<bool, StackError> {
-    if crate::previews::end(control, stack).await? {
-        return Ok(true);
+    let had_any = has_any(&*control.current_state().await?, stack)?;
+    if !had_any || crate::previews::end(control, stack).await? {
+        return Ok(had_any);
     }
-    let has_followed = remove_documents(control, stack, &[Kind::Follow]).await?;
-    // A document that cannot be read is a finding, and must not prevent the removal.
-    let present = control.current_state().await?.stack(stack).unwrap_or_default();
-    if ended(present.clone()) == present {
-        return Ok(has_followed);
+    remove_documents(control, stack, &[Kind::Follow]).await?;
+    if has_own(&*control.current_state().await?, stack) {
+        let next = |stored: Option<Stack>| Ok(ended(stored.unwrap_or_else(|| Stack::new(stack))));
+        documents::change(control, (stack, NAME), next).await?;
     }
-    let next = |stored: Option<Stack>| Ok(ended(stored.unwrap_or_else(|| Stack::new(stack))));
-    documents::change(control, (stack, NAME), next).await?;
     Ok(true)
+}
+
+/// Whether [`end`] has anything to end.
+pub(crate) fn has_any(state: &View, stack: &str) -> Result<bool, StackError> {
+    let is_followed = !state.documents(&Kind::Follow.path(stack, "")).is_empty();
+    Ok(state.preview(stack)?.is_some() || is_followed || has_own(state, stack))
+}
+
+/// Whether the stack's document has variables or rights that end with it.
+fn has_own(state: &View, stack: &str) -> bool {
+    // A document that cannot be read is a finding, and must not prevent the removal.
+    let present = state.stack(stack).unwrap_or_default();
+    ended(present.clone()) != present
 }
 
 fn ended(mut stack: Stack) -> Stack {

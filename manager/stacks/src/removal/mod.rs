@@ -8,19 +8,24 @@
 //!
 //! `decide` chooses the objects and the storage, and is pure. A removal is no transaction, because each object and each
 //! volume must wait until nothing uses it. So every step can be repeated, and skips what is gone: a removal that has
-//! stopped halfway is completed by the next one. Docker's client removes the same objects, with a request for each.
+//! stopped halfway is completed by the next one. A step that loses the leader is repeated under the next leader.
+//! Docker's client removes the same objects, with a request for each.
 
 mod decide;
 mod deletions;
 mod messages;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_control::Documents;
 use skep_core::release::StoredRelease;
 use skep_core::stacks::Step;
+use skep_core::view::View;
 use skep_proto::ControlError;
 use skep_proto::model::Version;
 use skep_proto::model::document::Kind;
@@ -37,6 +42,8 @@ use crate::{StackError, Stacks, inventory, settings};
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the containers may take to release all volumes.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a step waits for the next leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 /// Removals of services at a time.
 const PARALLEL: usize = 16;
@@ -46,7 +53,7 @@ pub struct StackRemoval<'a> {
     stacks: &'a Stacks,
     deletions: &'a dyn Deletions,
     stack: &'a str,
-    /// Whether it waits for objects and volumes that are in use.
+    /// Whether it waits for a leader, and for objects and volumes that are in use.
     waits: bool,
 }
 
@@ -76,19 +83,21 @@ impl<'a> StackRemoval<'a> {
     ///
     /// # Errors
     /// Before any change, for data that the request does not accept to lose. Later, for what stays in use or is on a
-    /// node that is down. The call can be repeated.
+    /// node that is down, and when no new leader is elected. The call can be repeated.
     pub async fn run(&self, request: &RemovalRequest) -> Result<RemovalAnswer, StackError> {
         if request.is_environment {
             self.stacks.check_environment(self.stack).await?;
         }
+        let state = self.documents().current_state().await?;
+        let has_settings = settings::has_any(&state, self.stack)?;
         let mut has_storage = false;
         if request.volumes {
-            let storage = self.storage().await?;
+            let storage = decide::storage(&state, self.stack)?;
             storage.check_consent(self.stack, &request.accepted_losses)?;
             has_storage = !storage.removed.is_empty();
         }
         let local = self.deletions.local_networks().await?;
-        let has_settings = settings::end(self.documents(), self.stack).await?;
+        self.end_settings().await?;
         let objects = self.remove_services(&local).await?;
         self.remove_others(&objects).await?;
         let mut deleted = Vec::new();
@@ -96,7 +105,7 @@ impl<'a> StackRemoval<'a> {
             deleted = self.remove_accepted_storage(&request.accepted_losses).await.map_err(|error| {
                 refused(format!("the stack is removed, but not all its data: run this again: {error}"))
             })?;
-            settings::end(self.documents(), self.stack).await?;
+            self.end_settings().await?;
         }
         Ok(RemovalAnswer { is_found: has_settings || has_storage || !objects.is_empty(), deleted })
     }
@@ -104,8 +113,8 @@ impl<'a> StackRemoval<'a> {
     /// Cancels an unfinished apply, and removes the services. Returns all objects that the stack had then, with its
     /// networks among `local`.
     pub(crate) async fn remove_services(&self, local: &[LocalNetwork]) -> Result<StackObjects, StackError> {
-        self.stacks.cancel(self.stack).await?;
-        let state = self.documents().current_state().await?;
+        self.with_next_leader(|| self.stacks.cancel(self.stack)).await?;
+        let state = self.state().await?;
         let objects = decide::objects(&state, local, self.stack);
         let removals: Vec<_> = objects.services.iter().map(|service| self.remove_object(service)).collect();
         stream::iter(removals).buffer_unordered(PARALLEL).try_collect::<()>().await?;
@@ -121,7 +130,7 @@ impl<'a> StackRemoval<'a> {
     }
 
     pub(crate) async fn storage(&self) -> Result<StorageDecision, StackError> {
-        let state = self.documents().current_state().await?;
+        let state = self.state().await?;
         decide::storage(&state, self.stack)
     }
 
@@ -129,8 +138,9 @@ impl<'a> StackRemoval<'a> {
     pub(crate) async fn remove_storage(&self, entries: &[Storage]) -> Result<(), StackError> {
         let deadline = self.deadline(STORAGE_TIMEOUT);
         for entry in entries {
+            let remove = || inventory::remove(self.documents(), self.deletions, self.stack, entry.key());
             loop {
-                match inventory::remove(self.documents(), self.deletions, self.stack, entry.key()).await {
+                match self.with_next_leader(remove).await {
                     Ok(()) | Err(StackError::NotFound(_)) => break,
                     Err(StackError::Control(ControlError::InUse { .. })) if Instant::now() < deadline => {
                         sleep(POLL).await
@@ -151,16 +161,49 @@ impl<'a> StackRemoval<'a> {
 
     async fn remove_object(&self, object: &StackObject) -> Result<(), StackError> {
         let deadline = self.deadline(OBJECT_TIMEOUT);
+        let remove = || async move { or_gone(self.write(&object.id).await) };
         loop {
-            match or_gone(self.write(&object.id).await) {
+            match self.with_next_leader(remove).await {
                 Ok(()) => return Ok(()),
                 // The object has just changed, and this manager's state must catch up.
-                Err(ControlError::OutOfSequence) => drop(self.documents().current_state().await?),
-                Err(ControlError::InUse { .. }) if Instant::now() < deadline => sleep(POLL).await,
+                Err(StackError::Control(ControlError::OutOfSequence)) => drop(self.state().await?),
+                Err(StackError::Control(ControlError::InUse { .. })) if Instant::now() < deadline => sleep(POLL).await,
                 Err(error) => {
                     return Err(refused(format!("removing the {} {}: {error}", object.id.kind(), object.name)));
                 }
             }
+        }
+    }
+
+    async fn end_settings(&self) -> Result<(), StackError> {
+        self.with_next_leader(|| settings::end(self.documents(), self.stack)).await?;
+        Ok(())
+    }
+
+    async fn state(&self) -> Result<Arc<View>, StackError> {
+        self.with_next_leader(|| self.documents().current_state()).await
+    }
+
+    /// Repeats a step that has lost the leader. The step may have taken effect, and must then skip what is gone.
+    async fn with_next_leader<T, E, F>(&self, step: impl Fn() -> F) -> Result<T, StackError>
+    where
+        F: Future<Output = Result<T, E>>,
+        StackError: From<E>,
+    {
+        let mut deadline = None;
+        loop {
+            let error = match step().await {
+                Ok(done) => return Ok(done),
+                Err(error) => StackError::from(error),
+            };
+            if !matches!(error, StackError::Control(ControlError::NoLeader | ControlError::Timeout)) {
+                return Err(error);
+            }
+            let deadline = *deadline.get_or_insert_with(|| self.deadline(LEADER_TIMEOUT));
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(POLL).await;
         }
     }
 
