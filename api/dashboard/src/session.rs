@@ -45,7 +45,8 @@ pub async fn key(control: &dyn ControlPlane) -> Result<Vec<u8>, ControlError> {
         return Ok(key);
     }
     let key: [u8; 32] = rand::rng().random();
-    let document = Draft::create("", KEY_NAME, &SessionKey { key: Confidential(hex::encode(key)) }).into_document();
+    let document = Draft::create("", KEY_NAME, &SessionKey { key: Confidential(hex::encode(key)) })
+        .into_document(&mut rand::rng());
     match control.put_document(document).await {
         // Another manager was faster.
         Ok(_) | Err(ControlError::NameConflict(_)) => {}

@@ -123,12 +123,14 @@ impl Local {
     /// Turns the API on, and waits until this manager serves it.
     async fn open(&self, control: &dyn ControlPlane) -> Result<(), ControlError> {
         let stored = control.current_state().await?.document(&setting_path());
-        match stored {
-            Some(stored) => stored.check()?,
-            None => match control.put_document(Draft::create("", SETTING, &ApiSetting {}).into_document()).await {
+        if let Some(stored) = stored {
+            stored.check()?;
+        } else {
+            let document = Draft::create("", SETTING, &ApiSetting {}).into_document(&mut rand::rng());
+            match control.put_document(document).await {
                 Ok(_) | Err(ControlError::NameConflict(_)) => {}
                 Err(error) => return Err(error),
-            },
+            }
         }
         let address = SocketAddr::new(reachable(self.listen.ip()), self.listen.port());
         let opened = async {

@@ -78,7 +78,8 @@ pub async fn create_token(
     let secret: [u8; 32] = rand::rng().random();
     let token = format!("{PREFIX}{name}_{}", hex::encode(secret));
     let stored = TokenRecord { hash: hash(&token, &stacks), role, expires, stacks };
-    control.put_document(Draft::create("", name, &stored).into_document()).await.map_err(|error| match error {
+    let document = Draft::create("", name, &stored).into_document(&mut rand::rng());
+    control.put_document(document).await.map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a token {name} exists already")),
         other => other,
     })?;
@@ -160,7 +161,7 @@ mod tests {
             expires: Some(Timestamp(100)),
             stacks: Vec::new(),
         };
-        world.documents.push(Arc::new(Draft::create("", "ci", &stored).into_document()));
+        world.documents.push(Arc::new(Draft::create("", "ci", &stored).into_document(&mut rand::rng())));
         let role = |text: &str, now| find_token(&world.state(), text, Timestamp(now)).map(|token| token.role);
         assert_eq!(role(text, 99), Some(Role::Viewer));
         assert_eq!(role(text, 100), None);
@@ -175,7 +176,9 @@ mod tests {
         let mut world = Sample::new(&["m1"]);
         let content = format!(r#"{{"format":2,"hash":"{}","role":"admin"}}"#, hash("skt_ci_abc", &[]));
         let content = skep_proto::model::secret::SecretData(content.into());
-        world.documents.push(Arc::new(Draft::new(None, Kind::Token.path("", "ci"), content).into_document()));
+        world
+            .documents
+            .push(Arc::new(Draft::new(None, Kind::Token.path("", "ci"), content).into_document(&mut rand::rng())));
         assert_eq!(find_any_token(&world.state(), "skt_ci_abc", Timestamp(0)), None);
     }
 }

@@ -39,7 +39,7 @@ fn decide(state: &View, path: &str) -> Result<Write, ControlError> {
     }
     // Without a document the pods would have no policies until the planner has written the next one.
     let closed = Namespace::closed(document.namespace(), state.services().iter().map(|service| &**service));
-    Ok(Write::Put(Draft::update(&document, &closed).into_document()))
+    Ok(Write::Put(Draft::update(&document, &closed).into_document(&mut rand::rng())))
 }
 
 /// Writes what `next` makes of a document's content, or of `None` without a document, and starts again when another
@@ -62,7 +62,8 @@ pub async fn change<T: Stored + Clone + PartialEq>(
         }
         let draft =
             stored.map_or_else(|| Draft::create(namespace, name, &value), |stored| Draft::update(&stored, &value));
-        match control.put_document(draft.into_document()).await {
+        let document = draft.into_document(&mut rand::rng());
+        match control.put_document(document).await {
             Err(ControlError::OutOfSequence | ControlError::NameConflict(_)) => {}
             written => return written.map(|_| value),
         }
@@ -80,7 +81,9 @@ mod tests {
 
     fn decide_on(path: &str, content: &'static str) -> Result<Write, ControlError> {
         let mut world = Sample::new(&["m1"]);
-        world.documents.push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document()));
+        world
+            .documents
+            .push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document(&mut rand::rng())));
         decide(&world.state(), path)
     }
 

@@ -48,8 +48,8 @@ pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) 
         )));
     }
     let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every, undelivered: None };
-    control.put_document(Draft::create("", name, &webhook).into_document()).await.map(drop).map_err(|error| match error
-    {
+    let document = Draft::create("", name, &webhook).into_document(&mut rand::rng());
+    control.put_document(document).await.map(drop).map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a webhook {name} exists already")),
         other => other,
     })
@@ -78,7 +78,8 @@ pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), Contro
 /// When the webhook was changed or removed concurrently, and those of
 /// [`skep_control::Documents::put_document`].
 pub async fn store(control: &dyn ControlPlane, old: &Document, webhook: &Webhook) -> Result<(), ControlError> {
-    control.put_document(Draft::update(old, webhook).into_document()).await.map(drop)
+    let document = Draft::update(old, webhook).into_document(&mut rand::rng());
+    control.put_document(document).await.map(drop)
 }
 
 /// Since when each problem exists, or is gone, as the leader has seen it.

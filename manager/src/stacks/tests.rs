@@ -51,7 +51,7 @@ struct Cluster(Mutex<World>);
 impl Execute for Cluster {
     async fn execute(&self, action: Action) -> Result<(), ControlError> {
         let Step::Put(draft) = action.step else { panic!("{action:?}") };
-        let document = draft.into_document();
+        let document = draft.into_document(&mut rand::rng());
         match (document.resource(), document.name()) {
             ("done", "slow") => std::future::pending().await,
             ("done", "refused") => return Err(ControlError::Unsupported("this".into())),

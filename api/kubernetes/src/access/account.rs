@@ -38,7 +38,8 @@ pub async fn create(
         let identity = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name, "namespace": namespace}});
         crate::patch::merge(&mut object, &identity);
         let path = Document::path(&kind.resource(), namespace, name);
-        control.put_document(Draft::new(None, path, SecretData(object.to_string().into())).into_document())
+        let document = Draft::new(None, path, SecretData(object.to_string().into())).into_document(&mut rand::rng());
+        control.put_document(document)
     };
     let uid = meta::uid(put("ServiceAccount", json!({})).await?.id.0);
     let owner = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": name, "uid": uid});

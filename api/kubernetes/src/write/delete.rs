@@ -155,7 +155,7 @@ fn stored(world: &World, target: &RequestTarget, document: &Document, mut deleti
         deletion.propagation = None;
     }
     match deletion.step(world, document) {
-        Some(Step::Put(draft)) => vec![Write::Put(draft.into_document())],
+        Some(Step::Put(draft)) => vec![Write::Put(draft.into_document(&mut rand::rng()))],
         Some(_) => vec![Write::RemoveDocument(document.id, document.meta.version)],
         None => Vec::new(),
     }

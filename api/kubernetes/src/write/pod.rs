@@ -87,7 +87,7 @@ pub fn record(
     set_status(&mut object, live, known.as_ref().and_then(|known| known.pod.get("status")).unwrap_or(&Value::Null));
     clean(kind, &mut object);
     let record = PodRecord { uid, pod: object.as_object().cloned().unwrap_or_default() };
-    let write = Write::Put(Draft::new(stored.as_deref(), path, record.content()).into_document());
+    let write = Write::Put(Draft::new(stored.as_deref(), path, record.content()).into_document(&mut rand::rng()));
     Ok(Decision::new([write], finished(kind, answer), warnings).rereading(name))
 }
 

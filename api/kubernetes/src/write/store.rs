@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use skep_control::ControlPlane;
 use skep_core::admission::services::ServiceUpdate;
-use skep_core::stacks::{Draft, Resolve};
+use skep_core::stacks::Resolve;
 use skep_operations::Backend;
 use skep_proto::ControlError;
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
@@ -269,5 +269,5 @@ fn revision_of(world: &World, stored: &Document) -> Option<Document> {
     let kind = kinds::of(stored).filter(|kind| kind.is_workload())?;
     let object = meta::content(stored);
     let known = world.revisions(kind, stored.namespace(), stored.name());
-    missing_revision(stored, &object, &known).map(Draft::into_document)
+    missing_revision(stored, &object, &known).map(|draft| draft.into_document(&mut rand::rng()))
 }

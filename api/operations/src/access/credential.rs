@@ -120,9 +120,9 @@ mod tests {
     fn a_credential_ends_with_its_time_and_its_document() {
         let with_token = || {
             let mut world = Sample::new(&["m1"]);
-            world
-                .documents
-                .push(Arc::new(Draft::new(None, "tokens.skep//ci".into(), SecretData::default()).into_document()));
+            world.documents.push(Arc::new(
+                Draft::new(None, "tokens.skep//ci".into(), SecretData::default()).into_document(&mut rand::rng()),
+            ));
             world.state()
         };
         let world = with_token();

@@ -51,7 +51,7 @@ fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, Contro
             documents::remove(id, at)
         }
         Step::Put(draft) => {
-            let document = draft.with_id(rng);
+            let document = draft.into_document(rng);
             check_version(document.id, document.meta.version, state)?;
             documents::put(&document)?
         }

@@ -153,13 +153,8 @@ impl Draft {
         Self::new(Some(stored), stored.path.clone(), value.content())
     }
 
-    /// The document to write, with a random id if it is new. This is for APIs: the core itself calls [`Self::with_id`].
-    pub fn into_document(self) -> Document {
-        self.with_id(&mut rand::rng())
-    }
-
-    /// The same with the caller's source of ids.
-    pub fn with_id(self, rng: &mut dyn Rng) -> Document {
+    /// The document to write. A new one gets its id from `rng`.
+    pub fn into_document(self, rng: &mut dyn Rng) -> Document {
         let (id, meta) = self.replaces.unwrap_or_else(|| (DocumentId::random(rng), Meta::default()));
         Document { id, meta, path: self.path, content: self.content }
     }

@@ -37,8 +37,8 @@ pub fn before_removal(state: &State, service: &Service, rng: &mut dyn Rng) -> Op
         return None;
     }
     Some(match stored {
-        Some(stored) => Change::update(&Draft::update(stored, &stack).with_id(rng)),
-        None => Change::create(&Draft::create(name, stack::NAME, &stack).with_id(rng)),
+        Some(stored) => Change::update(&Draft::update(stored, &stack).into_document(rng)),
+        None => Change::create(&Draft::create(name, stack::NAME, &stack).into_document(rng)),
     })
 }
 

@@ -72,7 +72,7 @@ mod tests {
             let object = serde_json::json!({"metadata": {"deletionTimestamp": at, "finalizers": [finalizer]}});
             let draft =
                 Draft::new(None, format!("sites.example.com/shop/{name}"), SecretData(object.to_string().into()));
-            let mut document = draft.into_document();
+            let mut document = draft.into_document(&mut rand::rng());
             document.id.0 = id;
             world.documents.push(Arc::new(document));
         }

@@ -125,7 +125,9 @@ mod tests {
     use crate::overview::{Audience, Overview};
 
     fn store(world: &mut Sample, path: &str, content: &'static str) {
-        world.documents.push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document()));
+        world
+            .documents
+            .push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document(&mut rand::rng())));
     }
 
     #[test]

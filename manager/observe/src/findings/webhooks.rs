@@ -161,7 +161,7 @@ mod tests {
     use crate::overview::testing::{Observed, Sample};
 
     fn store(world: &mut Sample, path: String, content: SecretData) {
-        let mut document = Draft::new(None, path, content).into_document();
+        let mut document = Draft::new(None, path, content).into_document(&mut rand::rng());
         document.id.0 = world.documents.len() as u128 + 1;
         document.meta.created_at = world.now;
         world.documents.push(Arc::new(document));

@@ -120,8 +120,8 @@ mod tests {
         let mut world = Sample::new(&["m1"]);
         let problem =
             WorkloadProblem { kind: "Deployment".into(), name: "web".into(), message: "no claim".into(), held: None };
-        let mut record =
-            Draft::new(None, Kind::Problem.path("shop", "deployments.web"), problem.content()).into_document();
+        let mut record = Draft::new(None, Kind::Problem.path("shop", "deployments.web"), problem.content())
+            .into_document(&mut rand::rng());
         record.meta.created_at = world.now;
         world.documents.push(Arc::new(record));
         assert_eq!(codes(&world), []);

@@ -154,9 +154,9 @@ impl Client {
         for (resource, name, object) in specs::of_stateful_sets(&mut self.rng) {
             let path = Document::path(resource, "default", name);
             if is_set && state.document(&path).is_none() {
-                self.control
-                    .put_document(Draft::new(None, path, SecretData(object.to_string().into())).into_document())
-                    .await?;
+                let document =
+                    Draft::new(None, path, SecretData(object.to_string().into())).into_document(&mut rand::rng());
+                self.control.put_document(document).await?;
             }
         }
         // Any growing number is a generation.
@@ -167,7 +167,8 @@ impl Client {
             object["spec"]["replicas"] = replicas.into();
         }
         let content = SecretData(object.to_string().into());
-        self.control.put_document(Draft::new(stored.as_deref(), path, content).into_document()).await.map(drop)
+        let document = Draft::new(stored.as_deref(), path, content).into_document(&mut rand::rng());
+        self.control.put_document(document).await.map(drop)
     }
 
     pub(super) async fn update(&self, service: &Service, change: impl FnOnce(&mut ServiceSpec)) -> Outcome {

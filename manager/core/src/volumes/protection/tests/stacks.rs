@@ -29,7 +29,7 @@ fn with_default(own: Option<Policy>) -> World {
         Draft::create("shop", NAME, &Stack { protection: own, ..Stack::new("shop") }),
         Draft::create("", DEFAULT, &Policy { is_on: true, ..Policy::default() }),
     ];
-    world.propose(drafts.map(|draft| Group::of(Change::create(&draft.into_document()))).into());
+    world.propose(drafts.map(|draft| Group::of(Change::create(&draft.into_document(&mut rand::rng())))).into());
     world.settle();
     world
 }
@@ -63,7 +63,7 @@ fn the_claims_of_a_namespace_get_standbys_and_stay_on_their_nodes() {
             world.report(id);
         }
         let default = Draft::create("", DEFAULT, &Policy { is_on: true, covers_namespaces, ..Policy::default() });
-        world.propose(vec![Group::of(Change::create(&default.into_document()))]);
+        world.propose(vec![Group::of(Change::create(&default.into_document(&mut rand::rng())))]);
         world.settle();
         assert_eq!(effects(&world), [(false, standbys); 3]);
         assert!(world.view().volumes().values().all(|record| record.gathered_with().is_none()));
