@@ -171,6 +171,7 @@ pub struct Progress {
 
 /// A client's own verdict on a revision.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct RevisionResult {
     pub failed: bool,
 }

@@ -1,11 +1,13 @@
 //! Bodies of skep's own routes under `/skep/` that are not types of the model.
+//!
+//! A request with an unknown field is refused: a mistyped `Stacks` would create a token without its limit.
 
 use serde::{Deserialize, Serialize};
 use skep_proto::model::role::Role;
 
 /// `POST /skep/tokens`.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct NewToken {
     pub name: String,
     pub role: Role,
@@ -27,7 +29,7 @@ pub struct CreatedToken {
 
 /// `POST /skep/dashboard/links`: the session that a login link creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct Grant {
     pub name: String,
     pub role: Role,
@@ -43,7 +45,7 @@ pub struct LoginLink {
 
 /// `POST /skep/webhooks`.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct NewWebhook {
     pub name: String,
     pub url: String,
@@ -66,9 +68,33 @@ pub struct WebhookSummary {
 
 /// `POST /skep/images/deliver`.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct Deliver {
     pub image: String,
     /// Names or ids.
     pub nodes: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[track_caller]
+    fn check<T: DeserializeOwned>(mut body: Value) {
+        assert!(serde_json::from_value::<T>(body.clone()).is_ok());
+        body["Stack"] = json!("shop");
+        let error = serde_json::from_value::<T>(body).err().unwrap();
+        assert!(error.to_string().contains("unknown field `Stack`"), "{error}");
+    }
+
+    #[test]
+    fn a_request_with_an_unknown_field_is_refused() {
+        check::<NewToken>(json!({"Name": "ci", "Role": Role::Admin}));
+        check::<Grant>(json!({"Name": "alice", "Role": Role::Admin, "Valid": 60}));
+        check::<NewWebhook>(json!({"Name": "chat", "Url": "https://chat.test"}));
+        check::<Deliver>(json!({"Image": "web", "Nodes": ["w1"]}));
+    }
 }
