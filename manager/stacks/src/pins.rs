@@ -22,7 +22,13 @@ const MAX_PARALLEL: usize = 8;
 pub struct OpenImages {
     by_service: BTreeMap<String, BTreeMap<String, Option<RegistryAuth>>>,
     /// See [`earlier_pins`].
-    earlier: BTreeMap<(String, String), String>,
+    earlier: BTreeMap<ServiceTag, String>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ServiceTag {
+    service: String,
+    tag: String,
 }
 
 impl OpenImages {
@@ -75,7 +81,7 @@ impl OpenImages {
                     continue;
                 }
                 let Some(digest) = digests.get(image) else {
-                    let key = (name.clone(), full_image(image));
+                    let key = ServiceTag { service: name.clone(), tag: full_image(image) };
                     if let Some(pinned) = self.earlier.get(&key)
                         && !backend.has_copy(image).await
                         && backend.has_copy(pinned).await
@@ -120,7 +126,7 @@ fn earlier_pins(
     unpacked: &Unpacked,
     state: &View,
     local: &LocalImages,
-) -> BTreeMap<(String, String), String> {
+) -> BTreeMap<ServiceTag, String> {
     let wanted = &request.wanted;
     let mut pins = BTreeMap::new();
     let mut absent: Vec<_> = wanted.services.keys().collect();
@@ -136,7 +142,7 @@ fn earlier_pins(
         for image in spec.task.containers.iter().map(|container| &container.image) {
             let tag = full_image(without_digest(image));
             if local.images.contains_key(image) && !request.is_unbuilt(&tag) {
-                pins.insert((name.clone(), tag), image.clone());
+                pins.insert(ServiceTag { service: name.clone(), tag }, image.clone());
             }
         }
     }

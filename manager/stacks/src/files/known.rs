@@ -11,12 +11,17 @@ use crate::revisions::Unpacked;
 
 #[derive(Debug, Default)]
 pub struct Known {
-    /// By service and target.
-    pub present: BTreeMap<(String, String), SentFiles>,
+    pub present: BTreeMap<ServiceMount, SentFiles>,
     /// Of revisions, newest first.
     pub earlier: Vec<SentPart>,
     /// The ids of the listings that were sent from commits. Git tracked all of their files.
     pub of_commits: BTreeSet<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServiceMount {
+    pub service: String,
+    pub target: String,
 }
 
 impl Known {
@@ -24,7 +29,7 @@ impl Known {
         let mut known = Self::default();
         for service in state.services().iter().filter(|service| service.spec.annotations.is_of(stack)) {
             for mount in service.spec.task.containers.iter().flat_map(|container| &container.mounts) {
-                let key = (service.spec.annotations.name.clone(), mount.target.clone());
+                let key = ServiceMount { service: service.spec.annotations.name.clone(), target: mount.target.clone() };
                 known.present.extend(mount.sent_files().map(|files| (key, files.clone())));
             }
         }
@@ -38,7 +43,7 @@ impl Known {
     }
 
     pub fn of_mount(&self, service: &str, target: &str) -> Option<&SentFiles> {
-        self.present.get(&(service.to_owned(), target.to_owned()))
+        self.present.get(&ServiceMount { service: service.to_owned(), target: target.to_owned() })
     }
 
     /// The parts with files that services have for a path.

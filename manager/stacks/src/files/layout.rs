@@ -30,9 +30,16 @@ pub struct Tree {
     pub service: String,
     /// The paths below it, by where they are from it.
     pub nested: BTreeMap<String, String>,
-    /// Volumes that have it, and where.
-    pub places: BTreeSet<(String, String)>,
+    /// The volumes that have it.
+    pub places: BTreeSet<VolumePath>,
     pub is_on_client: bool,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VolumePath {
+    pub volume: String,
+    /// The path in that volume.
+    pub location: String,
 }
 
 /// What a path is to have.
@@ -82,7 +89,7 @@ pub fn trees(mounts: &[SentMount], checkout: &Checkout) -> BTreeMap<String, Tree
         let below = below.map(|(at, path)| (format!("{}/{at}", mount.subpath), path));
         for (location, path) in below.chain([(mount.subpath.clone(), mount.relative.path.clone())]) {
             if let Some(tree) = trees.get_mut(&path) {
-                tree.places.insert((mount.volume.clone(), location));
+                tree.places.insert(VolumePath { volume: mount.volume.clone(), location });
             }
         }
     }

@@ -12,7 +12,7 @@ use skep_proto::model::sent_files::{Ask, Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::{Node, NodeId, NodeState};
 use tokio::time::timeout;
 
-use super::layout::Tree;
+use super::layout::{Tree, VolumePath};
 
 /// For a question that reads no content.
 const ANSWER: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ impl Nodes for ClusterNodes {
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
         let records = self.documents.state().volumes();
         let mut questions = Vec::new();
-        for (volume, location) in &tree.places {
+        for VolumePath { volume, location } in &tree.places {
             for record in records.iter().filter(|record| record.name() == volume) {
                 let volume = volume.clone();
                 let location = location.clone();

@@ -30,7 +30,7 @@ impl Nodes for World {
         if let Ask::SetData(is_data) = ask {
             *self.set_data.lock() = Some(*is_data);
         }
-        tree.places.iter().filter(|(_, at)| at == "content/data").map(|_| self.volume.clone()).collect()
+        tree.places.iter().filter(|place| place.location == "content/data").map(|_| self.volume.clone()).collect()
     }
 
     async fn fetch(&self, image: &str) -> bool {
@@ -150,7 +150,8 @@ impl World {
         for (service, spec) in &request.wanted.services {
             for (target, files) in in_spec(spec) {
                 self.known.earlier.splice(..0, files.parts.clone());
-                if self.known.present.insert((service.clone(), target), files.clone()) != Some(files) {
+                let mount = super::known::ServiceMount { service: service.clone(), target };
+                if self.known.present.insert(mount, files.clone()) != Some(files) {
                     changed.push(service.clone());
                 }
             }

@@ -143,20 +143,25 @@ fn is_cdi(text: &str) -> bool {
     !text.starts_with('/') && text.split_once('=').is_some_and(|(kind, _)| kind.contains('/'))
 }
 
+struct DeviceValue {
+    path: String,
+    value: String,
+}
+
 /// Parses `PATH:VALUE`.
-fn device_value(text: &str) -> anyhow::Result<(String, String)> {
+fn device_value(text: &str) -> anyhow::Result<DeviceValue> {
     let (path, value) = text.split_once(':').with_context(|| format!("bad format: {text}"))?;
     ensure!(path.starts_with("/dev/"), "bad format for device path: {text}");
-    Ok((path.to_owned(), value.to_owned()))
+    Ok(DeviceValue { path: path.to_owned(), value: value.to_owned() })
 }
 
 fn weight(text: &str) -> anyhow::Result<WeightDevice> {
-    let (path, value) = device_value(text)?;
+    let DeviceValue { path, value } = device_value(text)?;
     Ok(WeightDevice { path, weight: value.parse().with_context(|| format!("invalid weight for device: {text}"))? })
 }
 
 fn throttle(text: &str, is_size: bool) -> anyhow::Result<ThrottleDevice> {
-    let (path, value) = device_value(text)?;
+    let DeviceValue { path, value } = device_value(text)?;
     let rate = if is_size { bytes(&path, Some(&value))?.and_then(|n| n.try_into().ok()) } else { value.parse().ok() };
     Ok(ThrottleDevice { path, rate: rate.with_context(|| format!("invalid rate for device: {text}"))? })
 }

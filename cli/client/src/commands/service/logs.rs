@@ -169,8 +169,9 @@ struct Names<'a> {
 impl Names<'_> {
     /// Converts `[TIME ]DETAILS TEXT` to `[TIME ]LABEL    | [DETAILS ]TEXT`.
     async fn label(&mut self, line: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let (time, rest) = if self.flags.lines.timestamps { split(line)? } else { (&line[..0], line) };
-        let (details, message) = split(rest)?;
+        let SplitLine { word: time, rest } =
+            if self.flags.lines.timestamps { split(line)? } else { SplitLine { word: &[], rest: line } };
+        let SplitLine { word: details, rest: message } = split(rest)?;
         let mut details =
             read_details(std::str::from_utf8(details).context("the details of a log line are not UTF-8")?);
         let [service, task, node] = ORIGIN.map(|key| details.remove(key).unwrap_or_default());
@@ -223,10 +224,15 @@ impl Names<'_> {
     }
 }
 
+struct SplitLine<'a> {
+    word: &'a [u8],
+    rest: &'a [u8],
+}
+
 /// Splits a line after its first word.
-fn split(line: &[u8]) -> anyhow::Result<(&[u8], &[u8])> {
+fn split(line: &[u8]) -> anyhow::Result<SplitLine<'_>> {
     let end = line.iter().position(|b| *b == b' ').context("a log line does not name its origin")?;
-    Ok((&line[..end], &line[end + 1..]))
+    Ok(SplitLine { word: &line[..end], rest: &line[end + 1..] })
 }
 
 /// Parses `a=b,c=d`.

@@ -89,8 +89,8 @@ pub async fn run(flags: SwarmFlags, client: &Client) -> anyhow::Result<()> {
     for name in &plan.done {
         table.row([name.clone(), "none".into(), "it is here already".into()]);
     }
-    for (name, why) in &plan.left {
-        table.row([name.clone(), "stays".into(), why.clone()]);
+    for service in &plan.left {
+        table.row([service.name.clone(), "stays".into(), service.reason.clone()]);
     }
     table.print();
     plan.notes.iter().for_each(|note| println!("{}", skep_proto::text::printable(note)));

@@ -8,7 +8,7 @@ use skep_io::task::boxed;
 use skep_proto::model::volume::VolumeCopy;
 
 use super::SwarmFlags;
-use super::source::{Found, PlacedContainer, Source, original, record_of};
+use super::source::{Found, NodeImage, PlacedContainer, Source, original, record_of};
 use super::spec::{list, translate, volume_mounts};
 use crate::client::{Client, encode, is_not_found};
 use crate::commands::{pairs, text};
@@ -18,13 +18,18 @@ pub struct Plan {
     /// Those with volumes first.
     pub moves: Vec<Move>,
     pub done: Vec<String>,
-    /// With the reasons.
-    pub left: Vec<(String, String)>,
+    pub left: Vec<LeftService>,
     pub notes: Vec<String>,
     /// Host names here by the ids and names of the Swarm's nodes.
     pub targets: BTreeMap<String, String>,
     /// The Swarm's, by name.
     pub networks: BTreeMap<String, Value>,
+}
+
+/// One that stays in the Swarm.
+pub struct LeftService {
+    pub name: String,
+    pub reason: String,
 }
 
 pub struct Move {
@@ -84,10 +89,10 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
         let name = text(&service["Spec"]["Name"]);
         match named(&facts.services, &service["Spec"]["Name"]) {
             Some(_) if record_of(service).is_some() => done.push(name),
-            Some(_) => left.push((name, "a service here has its name".to_owned())),
+            Some(_) => left.push(LeftService { name, reason: "a service here has its name".to_owned() }),
             None => match facts.plan(service).await {
                 Ok(one) => moves.push(one),
-                Err(error) => left.push((name, chain(&error))),
+                Err(error) => left.push(LeftService { name, reason: chain(&error) }),
             },
         }
     }
@@ -101,7 +106,8 @@ pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], clien
     while let Some((at, other)) =
         moves.iter().enumerate().find_map(|(at, one)| Some((at, one.sharer(&staying(&moves))?)))
     {
-        left.push((moves.remove(at).name, format!("it shares a volume with {other}, which stays")));
+        let reason = format!("it shares a volume with {other}, which stays");
+        left.push(LeftService { name: moves.remove(at).name, reason });
     }
     let ids = |spec: &Value| {
         list(spec, "/TaskTemplate/Networks").iter().map(|one| text(&one["Target"])).collect::<BTreeSet<_>>()
@@ -205,7 +211,8 @@ impl Facts<'_> {
                 places.extend(self.source.nodes.keys().map(|node| (text(&mount["Source"]), node.clone())));
             }
         }
-        let image = tasks.first().map(|(node, container)| (node.clone(), text(&container["Image"])));
+        let image =
+            tasks.first().map(|(node, container)| NodeImage { node: node.clone(), id: text(&container["Image"]) });
         let mut found = Found { image, ..Found::default() };
         for (name, node) in places.into_iter().filter(|(name, _)| !self.flags.empty.contains(name)) {
             let volume: Value = match self.source.docker(&node).await?.get(&format!("/volumes/{}", encode(&name))).await

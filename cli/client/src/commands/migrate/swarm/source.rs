@@ -33,10 +33,23 @@ pub struct PlacedContainer {
 /// What a service's tasks showed while they ran. Nodes are named by their ids.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Found {
-    /// A node, and the id of the image there.
-    pub image: Option<(String, String)>,
+    pub image: Option<NodeImage>,
     /// The node of each volume.
     pub volumes: BTreeMap<String, String>,
+}
+
+/// A label stores it as the list of its fields, which the derived reader accepts too.
+#[derive(Debug, Clone, Deserialize)]
+pub struct NodeImage {
+    pub node: String,
+    /// That of the image on this node.
+    pub id: String,
+}
+
+impl Serialize for NodeImage {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq([&self.node, &self.id])
+    }
 }
 
 pub fn record_of(service: &Value) -> Option<Found> {

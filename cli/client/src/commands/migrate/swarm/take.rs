@@ -169,7 +169,7 @@ async fn prepare(
         }
     }
     // The Swarm does not show its credentials for registries, and the image may be in none.
-    if let Some((node, id)) = &one.found.image {
+    if let Some(super::source::NodeImage { node, id }) = &one.found.image {
         if !images.contains_key(id) {
             images.insert(id.clone(), load_image(source.image(node, id).await?, client).await?);
         }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use serde::{Deserialize, Serialize};
 use skep_docker_json::types::swarm::Node;
 use skep_proto::model::version::is_outdated;
 
@@ -23,8 +24,21 @@ use crate::client::{Client, Endpoint, parse};
 const UNLISTED: &str = "the cluster does not list its nodes: name all servers";
 const HEADINGS: [&str; 5] = ["SERVER", "NAME", "ROLE", "INSTALLED", "STEPS"];
 
-/// Running and wanted tasks by service.
-type Counts = BTreeMap<String, (u64, u64)>;
+/// By service.
+type Counts = BTreeMap<String, TaskCount>;
+
+/// The record of an upgrade stores it as the list of its fields, which the derived reader accepts too.
+#[derive(Deserialize)]
+pub struct TaskCount {
+    running: u64,
+    wanted: u64,
+}
+
+impl Serialize for TaskCount {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq([&self.running, &self.wanted])
+    }
+}
 
 /// Upgrade all nodes by SSH; containers keep running
 ///
@@ -112,8 +126,8 @@ fn members<'a>(nodes: &'a [Node], servers: &'a [Server]) -> anyhow::Result<Vec<(
 
 /// Fails if a service has fewer running tasks than `before`, and wants more.
 async fn has_tasks(manager: &Destination, before: &Counts) -> anyhow::Result<()> {
-    for (service, (running, wanted)) in running_tasks(manager).await? {
-        let needed = before.get(&service).map_or(0, |(running, _)| wanted.min(*running));
+    for (service, TaskCount { running, wanted }) in running_tasks(manager).await? {
+        let needed = before.get(&service).map_or(0, |earlier| wanted.min(earlier.running));
         ensure!(running >= needed, "{service} has {running} running tasks, and had {needed}");
     }
     Ok(())
@@ -164,7 +178,10 @@ async fn running_tasks(manager: &Destination) -> anyhow::Result<Counts> {
     let listed = server::run(manager, &["skep", "service", "ls", "--format", "{{.Name}} {{.Replicas}}"], &[]).await?;
     let read = |line: &str| {
         let mut words = line.split([' ', '/']);
-        Some((words.next()?.to_owned(), (words.next()?.parse().ok()?, words.next()?.parse().ok()?)))
+        let service = words.next()?.to_owned();
+        let running = words.next()?.parse().ok()?;
+        let wanted = words.next()?.parse().ok()?;
+        Some((service, TaskCount { running, wanted }))
     };
     Ok(listed.lines().filter(|line| !line.contains("completed")).filter_map(read).collect())
 }

@@ -88,6 +88,14 @@ mod tests {
     }
 
     #[test]
+    fn the_counts_of_tasks_are_stored_as_lists() {
+        let text = r#"{"servers":{},"has_autolock":false,"tasks":{"web":[2,3]}}"#;
+        let record = Record::parse(text.as_bytes()).unwrap().unwrap();
+        assert_eq!(record.tasks["web"].running, 2);
+        assert_eq!(serde_json::to_string(&record).unwrap(), text);
+    }
+
+    #[test]
     fn a_damaged_copy_is_named_unless_another_server_has_a_sound_one() {
         assert!(!among(&["", ""]).unwrap());
         assert!(among(&["{", "", SOUND]).unwrap());
