@@ -15,6 +15,7 @@ use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
 use skep_operations::BackendError;
 use skep_proto::ControlError;
+use skep_proto::model::validate::InvalidSpec;
 use skep_proto::reference::with_default_tag;
 use skep_stack::StackError;
 
@@ -143,6 +144,12 @@ impl From<RequestError> for ApiError {
     }
 }
 
+impl From<InvalidSpec> for ApiError {
+    fn from(error: InvalidSpec) -> Self {
+        Self::bad_request(error.0)
+    }
+}
+
 impl From<BackendError> for ApiError {
     fn from(error: BackendError) -> Self {
         match error {
@@ -168,6 +175,7 @@ impl From<ControlError> for ApiError {
             | ControlError::InvalidArgument(_)
             | ControlError::WrongUnlockKey
             | ControlError::FailedPrecondition(_)
+            | ControlError::InUse { .. }
             | ControlError::JoinRefused(_) => StatusCode::BAD_REQUEST,
             ControlError::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             // Docker answers 500 to an outdated version, and clients match the text.
@@ -182,8 +190,10 @@ impl From<ControlError> for ApiError {
             ControlError::NoLeader | ControlError::OutOfSequence => "Unknown",
             ControlError::Timeout => "DeadlineExceeded",
             ControlError::NameConflict(_) => "AlreadyExists",
-            ControlError::InvalidArgument(_) => "InvalidArgument",
-            ControlError::FailedPrecondition(_) => "FailedPrecondition",
+            ControlError::InvalidArgument(_) | ControlError::InUse { kind: "secret" | "config", .. } => {
+                "InvalidArgument"
+            }
+            ControlError::FailedPrecondition(_) | ControlError::InUse { .. } => "FailedPrecondition",
             _ => return Self::new(status, error.to_string()),
         };
         Self::new(status, format!("rpc error: code = {code} desc = {error}"))

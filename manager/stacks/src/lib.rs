@@ -26,6 +26,7 @@ pub mod protection;
 mod pulls;
 pub mod release;
 pub mod removal;
+pub mod restore_plan;
 pub mod revisions;
 mod rollback;
 pub mod sealed;
@@ -40,6 +41,7 @@ mod tests;
 mod transactions;
 mod unattended;
 pub mod unsettled;
+mod variables;
 
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
@@ -60,6 +62,7 @@ pub use stacks::Stacks;
 pub use storage::backups::{empty_starts, empty_volumes};
 pub use takeover::Takeovers;
 pub use unattended::Unattended;
+pub use variables::{VariablesAnswer, VariablesOutcome, VariablesRequest};
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.
 pub const MAX_REQUEST_BYTES: usize = 128 << 20;

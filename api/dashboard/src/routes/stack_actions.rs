@@ -11,11 +11,11 @@ use skep_operations::Backend;
 use skep_proto::command_line::quote;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::role::Role;
-use skep_proto::model::stack::points::{Restore, Summary, Work};
+use skep_proto::model::stack::points::{Restore, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{environment_of, project_of};
-use skep_stack::settings::{self, SettingsChange};
-use skep_stack::{Amendment, StackError, Stacks, is_stack_name, previews, protection};
+use skep_stack::restore_plan::{self, RestoreChoice};
+use skep_stack::{StackError, Stacks, VariablesOutcome, VariablesRequest, is_stack_name, previews, protection};
 
 use super::page::respond_once;
 use super::{failed, html};
@@ -131,14 +131,10 @@ impl StackAction {
                 let work = Work::Backup { target: String::new(), is_scheduled: false };
                 protection::begin(control.protect()?.points(), stack, work).await.map(drop)
             }
-            Self::Restore(restore) => {
-                // The point of another stack would replace this one by a copy of that.
-                let points = protection::list(control.protect()?.points(), stack, &restore.target).await?.backups;
-                let chosen = points.iter().find(|point| point.id == restore.point).and_then(Summary::of);
-                if chosen.is_none_or(|summary| summary.stack != stack) {
-                    return Err(StackError::NotFound(format!("{stack} has no such backup")));
-                }
-                protection::begin(control.protect()?.points(), stack, Work::Restore(restore)).await.map(drop)
+            Self::Restore(Restore { target, point, .. }) => {
+                let choice = RestoreChoice { target, from: Some(point), ..RestoreChoice::default() };
+                let plan = restore_plan::plan(&backend, stack, &choice).await?;
+                protection::begin(control.protect()?.points(), stack, Work::Restore(plan.restore)).await.map(drop)
             }
             Self::EndPreview(own) => previews::end(control, &own).await.map(drop),
         }
@@ -147,26 +143,24 @@ impl StackAction {
 
 /// The page then shows the release and its verdict.
 async fn set_variable(backend: Backend, stack: &str, name: String, value: Option<String>) -> Result<(), StackError> {
-    let change = match value {
-        Some(value) => {
-            SettingsChange { set: [(name.clone(), Confidential(value))].into(), ..SettingsChange::default() }
-        }
-        None => SettingsChange { unset: [name.clone()].into(), ..SettingsChange::default() },
-    };
-    settings::change(&*backend.control()?, stack, &change).await?;
-    let release = async {
-        let stacks = Stacks::new(backend)?;
-        let Amendment { request, unused, mut warnings } = stacks.amendment(stack).await?;
-        if unused.contains(&name) {
-            warnings.push(format!("no service uses {name}"));
-        }
-        if let Some(request) = request {
-            warnings.extend(stacks.apply(request).await?.refusals.into_iter().map(|refusal| refusal.message));
-        }
-        Ok::<_, StackError>(warnings)
-    };
-    match release.await.unwrap_or_else(|error| vec![error.to_string()]) {
-        reasons if reasons.is_empty() => Ok(()),
-        reasons => Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; ")))),
+    let mut request = VariablesRequest::default();
+    if let Some(value) = value {
+        request.set.insert(name, Confidential(value));
+    } else {
+        request.unset.insert(name);
     }
+    let changed = Stacks::new(backend)?.change_variables(stack, request).await?;
+    let mut reasons = changed.warnings;
+    reasons.extend(changed.unused.iter().map(|name| format!("no service uses {name}")));
+    match changed.outcome {
+        VariablesOutcome::Stored | VariablesOutcome::AwaitsFirstApply => {}
+        VariablesOutcome::Applied { answer, .. } => {
+            reasons.extend(answer.refusals.into_iter().map(|refusal| refusal.message));
+        }
+        VariablesOutcome::Failed(why) => reasons.push(why),
+    }
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; "))))
 }
