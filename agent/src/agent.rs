@@ -23,7 +23,7 @@ use crate::reports::Reports;
 use crate::session::streams::StreamService;
 use crate::session::transport::Transport;
 use crate::session::{Session, SessionStatus};
-use crate::state::Opened;
+use crate::state::OpenedState;
 use crate::state::assignment_set::AssignmentSet;
 use crate::state::desired::Desired;
 use crate::task::Tasks;
@@ -67,7 +67,7 @@ impl Agent {
     pub fn start(
         node: NodeId,
         seeds: Vec<SocketAddr>,
-        (state, loaded, writer): Opened,
+        OpenedState { state, loaded, writer }: OpenedState,
         deps: AgentDeps,
         cancel: CancellationToken,
     ) -> Self {

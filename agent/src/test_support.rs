@@ -10,7 +10,7 @@ use skep_proto::model::session::{AssignedSpec, AssignedTask, SpecKey, StatusRepo
 use skep_proto::model::{ContainerSpec, NodeId, ServiceId, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp};
 
 use crate::executor::TaskUnit;
-use crate::state::{self, LocalState};
+use crate::state::{self, LocalState, OpenedState};
 
 pub const NODE: NodeId = NodeId(77);
 
@@ -29,7 +29,7 @@ pub fn database() -> Arc<Database> {
 
 /// A local state in memory that is written at once.
 pub fn scratch_state() -> LocalState {
-    let (state, _, writer) = state::with_database(database(), "memory", Workers::INLINE).unwrap();
+    let OpenedState { state, writer, .. } = state::with_database(database(), "memory", Workers::INLINE).unwrap();
     skep_io::task::spawn(writer.run());
     state
 }

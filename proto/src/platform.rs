@@ -1,5 +1,14 @@
 //! Names of architectures. Nodes report those of `uname`; images and clients use Go's.
 
+/// A platform as a registry names it (OCI image-spec, "Image Index").
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImagePlatform {
+    pub architecture: String,
+    pub os: String,
+    /// Empty for none.
+    pub variant: String,
+}
+
 /// Go's name for an architecture (containerd, `platforms/database.go`). Unknown names stay.
 pub fn go_architecture(name: &str) -> &str {
     let aliases = [

@@ -16,6 +16,7 @@ use skep_proto::model::cgroup::CgroupSettings;
 use skep_proto::model::container::{ContainerSpec, Driver, Ulimit};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkEndpoint, NetworkMode, OutputStream};
 use skep_proto::model::isolation::Isolation;
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::{Limits, Resources};
 
 use super::mounts::{Prepared, Wanted};
@@ -301,7 +302,7 @@ fn config(
         privileged: step.is_privileged,
         isolation: Isolation { shm_size: step.shm_size, ..Isolation::default() },
         stdin_once: false,
-        attach: (false, true, true),
+        attach: AttachedStreams { stdin: false, stdout: true, stderr: true },
         log: Some(Driver { name: "none".to_owned(), ..Driver::default() }),
         task: None,
         console_size: (0, 0),

@@ -120,7 +120,8 @@ fn outline(file: &Dockerfile, target: usize) -> Description {
         Kind::Arg(arguments) => Some(arguments.iter().map(|(name, value)| (name, value.as_ref()))),
         _ => None,
     });
-    for (name, value) in file.arguments.iter().map(|(name, value, _)| (name, value.as_ref())).chain(own.flatten()) {
+    let global = file.arguments.iter().map(|argument| (&argument.name, argument.default.as_ref()));
+    for (name, value) in global.chain(own.flatten()) {
         let value = value.map(String::as_str).unwrap_or_default();
         let _ = writeln!(text, "{name}\t{value}");
         arguments.push(json!({"name": name, "value": value}));

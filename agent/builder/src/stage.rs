@@ -327,7 +327,7 @@ impl<'a> Build<'a> {
             _ => None,
         });
         let declared: std::collections::HashSet<&String> =
-            declared.flatten().chain(self.file.arguments.iter().map(|(name, ..)| name)).collect();
+            declared.flatten().chain(self.file.arguments.iter().map(|argument| &argument.name)).collect();
         let is_known = |name: &str| {
             name.starts_with("BUILDKIT_")
                 || name == "SOURCE_DATE_EPOCH"

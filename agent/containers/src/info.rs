@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use skep_backend::engine::{EngineError, EngineInfo};
+use skep_backend::engine::{ContainerCounts, EngineError, EngineInfo};
 use skep_engine::runtime::apparmor;
 use skep_io::file::{self, Kind};
 use skep_io::thread::blocking;
@@ -13,15 +13,15 @@ use super::NodeEngine;
 impl NodeEngine {
     pub(super) async fn info(&self) -> Result<EngineInfo, EngineError> {
         let facts = &self.inner.facts;
-        let mut containers = (0, 0, 0);
+        let mut containers = ContainerCounts::default();
         for container in self.runner.containers.list(true) {
             match container.state.status {
-                ContainerStatus::Running | ContainerStatus::Restarting => containers.0 += 1,
-                ContainerStatus::Paused => containers.1 += 1,
+                ContainerStatus::Running | ContainerStatus::Restarting => containers.running += 1,
+                ContainerStatus::Paused => containers.paused += 1,
                 ContainerStatus::Created
                 | ContainerStatus::Exited
                 | ContainerStatus::Removing
-                | ContainerStatus::Dead => containers.2 += 1,
+                | ContainerStatus::Dead => containers.stopped += 1,
             }
         }
         let uname = rustix::system::uname();

@@ -75,14 +75,18 @@ pub struct Writer {
     workers: Option<Workers>,
 }
 
-/// A state, what it contained, and its writer.
-pub type Opened = (LocalState, Loaded, Writer);
+pub struct OpenedState {
+    pub state: LocalState,
+    /// What it contained.
+    pub loaded: Loaded,
+    pub writer: Writer,
+}
 
 /// An empty state that writes nothing.
-pub fn forgotten() -> Opened {
+pub fn forgotten() -> OpenedState {
     let (sender, jobs) = mpsc::channel(QUEUE);
     let writer = Writer { database: None, path: None, jobs, workers: None };
-    (LocalState { jobs: sender }, Loaded::default(), writer)
+    OpenedState { state: LocalState { jobs: sender }, loaded: Loaded::default(), writer }
 }
 
 /// Opens the state in the file `path`, and creates a missing file. A damaged one is replaced, because the managers send
@@ -90,7 +94,7 @@ pub fn forgotten() -> Opened {
 ///
 /// # Errors
 /// [`StateError::Read`], [`StateError::Format`].
-pub fn open(path: &Path, workers: Workers) -> Result<Opened, StateError> {
+pub fn open(path: &Path, workers: Workers) -> Result<OpenedState, StateError> {
     match open_as_found(path, workers) {
         Err(StateError::Read { source, .. }) if is_damage(&source) => {
             warn!(path = %path.display(), error = %source, "the local state is damaged, and begins empty");
@@ -101,10 +105,11 @@ pub fn open(path: &Path, workers: Workers) -> Result<Opened, StateError> {
     }
 }
 
-fn open_as_found(path: &Path, workers: Workers) -> Result<Opened, StateError> {
+fn open_as_found(path: &Path, workers: Workers) -> Result<OpenedState, StateError> {
     let database = open_file(path).map_err(|error| read_error(path, error.into()))?;
-    let (state, loaded, writer) = with_database(database, &path.display().to_string(), workers)?;
-    Ok((state, loaded, Writer { path: Some(path.to_owned()), ..writer }))
+    let mut opened = with_database(database, &path.display().to_string(), workers)?;
+    opened.writer.path = Some(path.to_owned());
+    Ok(opened)
 }
 
 fn read_error(path: &Path, source: redb::Error) -> StateError {
@@ -128,7 +133,7 @@ fn open_file(path: &Path) -> Result<Arc<Database>, redb::DatabaseError> {
 ///
 /// # Errors
 /// As [`open`].
-pub fn with_database(database: Arc<Database>, name: &str, workers: Workers) -> Result<Opened, StateError> {
+pub fn with_database(database: Arc<Database>, name: &str, workers: Workers) -> Result<OpenedState, StateError> {
     let read = |source: redb::Error| StateError::Read { path: name.to_owned(), source: Arc::new(source) };
     let format = load::format(&database).map_err(read)?;
     if let Some(found) = format.filter(|format| *format > FORMAT) {
@@ -139,11 +144,8 @@ pub fn with_database(database: Arc<Database>, name: &str, workers: Workers) -> R
     }
     let loaded = load::load(&database).map_err(read)?;
     let (sender, jobs) = mpsc::channel(QUEUE);
-    Ok((
-        LocalState { jobs: sender },
-        loaded,
-        Writer { database: Some(database), path: None, jobs, workers: Some(workers) },
-    ))
+    let writer = Writer { database: Some(database), path: None, jobs, workers: Some(workers) };
+    Ok(OpenedState { state: LocalState { jobs: sender }, loaded, writer })
 }
 
 impl LocalState {

@@ -42,7 +42,8 @@ fn peer(id: u128) -> AssignmentChange {
 /// The assignments after `sets`, in memory and as another process reads them.
 async fn after(sets: Vec<Assignments>) -> (AssignmentSet, AssignmentSet) {
     let database = database();
-    let (state, loaded, writer) = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
+    let OpenedState { state, loaded, writer } =
+        with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
     tokio::spawn(writer.run());
     let mut assigned = AssignmentSet::from(&loaded);
     for set in sets {
@@ -130,7 +131,8 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let database = database();
-            let (state, loaded, writer) = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
+            let OpenedState { state, loaded, writer } =
+                with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
             tokio::spawn(writer.run());
             let mut assigned = AssignmentSet::from(&loaded);
             for (index, (complete, changes)) in (1..).zip(sets) {
@@ -204,7 +206,7 @@ async fn pruning_drops_unused_specs_and_keeps_those_of_tasks_that_are_being_remo
 #[tokio::test]
 async fn a_confirmed_status_is_deleted_and_a_newer_one_is_kept() {
     let database = database();
-    let (state, _, writer) = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
+    let OpenedState { state, writer, .. } = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
     tokio::spawn(writer.run());
     let forget = Write::ForgetStatus { task: TaskId(1), up_to: TaskState::Running };
     state.write(vec![Write::status(&report(1, TaskState::Failed)), forget.clone()]).await.unwrap();
@@ -218,13 +220,13 @@ async fn a_file_is_read_back_and_a_later_format_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("agent.redb");
     let manager = ManagerPeer { node: NodeId(1), address: address(1) };
-    let (state, _, writer) = open(&path, Workers::Threads).unwrap();
+    let OpenedState { state, writer, .. } = open(&path, Workers::Threads).unwrap();
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::manager(&manager), Write::number("index", 9)]).await.unwrap();
     drop(state);
     running.await.unwrap();
 
-    let (state, loaded, writer) = open(&path, Workers::Threads).unwrap();
+    let OpenedState { state, loaded, writer } = open(&path, Workers::Threads).unwrap();
     assert_eq!((loaded.index, loaded.managers), (9, vec![manager]));
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::number("format", FORMAT + 1)]).await.unwrap();
@@ -258,7 +260,7 @@ fn secrets_and_configs_are_in_memory_and_never_written() {
 
 #[tokio::test(start_paused = true)]
 async fn background_writes_wait_for_an_awaited_one_but_not_for_long() {
-    let (state, _, mut writer) = forgotten();
+    let OpenedState { state, mut writer, .. } = forgotten();
     let began = Instant::now();
     state.write_later(Vec::new());
     let awaited = async {

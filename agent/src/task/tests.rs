@@ -16,6 +16,7 @@ use crate::executor::fake::{FakeNode, Op};
 use crate::executor::{Containers, Executor, ExecutorError, Exit, Writer};
 use crate::reports::Reports;
 use crate::session::tests::World;
+use crate::state::OpenedState;
 use crate::state::desired::Desired;
 use crate::test_support::{NODE, address, database, noon, task, unit};
 
@@ -332,7 +333,8 @@ proptest! {
 /// The writer of the local state never runs, as with a disk that does not answer.
 #[tokio::test(start_paused = true)]
 async fn containers_are_not_started_before_that_is_on_disk() {
-    let (state, loaded, _writer) = crate::state::with_database(database(), "memory", Workers::INLINE).unwrap();
+    let OpenedState { state, loaded, writer: _writer } =
+        crate::state::with_database(database(), "memory", Workers::INLINE).unwrap();
     let node = FakeNode::new(Duration::from_millis(10));
     let reports = Arc::new(Reports::new(state.clone(), []));
     let desired = Arc::new(Desired::new((&loaded).into(), state, Arc::clone(&reports), Default::default()));

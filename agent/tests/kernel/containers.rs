@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use skep_backend::engine::{AttachStreams, Attached, Engine, EngineError, WaitCondition};
+use skep_backend::engine::{AttachStreams, Attached, ContainerCounts, Engine, EngineError, WaitCondition};
 use skep_containers::networks::attachments::NoCluster;
 use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_proto::model::container::{Mount, MountKind};
@@ -15,6 +15,7 @@ use skep_proto::model::engine::{
     PortBinding,
 };
 use skep_proto::model::service::Protocol;
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec};
 use skep_runner::Owner;
@@ -106,7 +107,7 @@ fn config(words: &[&str]) -> ContainerConfig {
         privileged: false,
         isolation: Default::default(),
         stdin_once: false,
-        attach: (false, false, false),
+        attach: AttachedStreams::default(),
         log: None,
         task: None,
         console_size: (0, 0),
@@ -395,7 +396,7 @@ async fn info_counts_and_warns() {
     node.create(config(&["true"])).await;
     node.engine.start(&id).await.unwrap();
     let info = node.engine.info().await.unwrap();
-    assert_eq!((info.containers, info.images), ((1, 0, 1), 1));
+    assert_eq!((info.containers, info.images), (ContainerCounts { running: 1, paused: 0, stopped: 1 }, 1));
     assert!(["1", "2"].contains(&info.cgroup_version.as_str()));
     assert!(!info.kernel.is_empty() && !info.operating_system.is_empty() && !info.backing_filesystem.is_empty());
     assert!(info.warnings.iter().any(|w| w.contains("not encrypted")), "{:?}", info.warnings);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustix::mount::{MountFlags, UnmountFlags};
-use skep_agent::state::{self, StateError, Write};
+use skep_agent::state::{self, OpenedState, StateError, Write};
 use skep_engine::images::{ImageError, Images, ImagesConfig, Import};
 use skep_io::thread::Workers;
 use skep_proto::model::Timestamp;
@@ -46,7 +46,7 @@ impl Drop for Disk {
 async fn the_agent_s_state_is_written_again_once_there_is_room() {
     let disk = Disk::new("16m");
     let path = disk.path().join("agent.redb");
-    let (state, _, writer) = state::open(&path, Workers::Threads).unwrap();
+    let OpenedState { state, writer, .. } = state::open(&path, Workers::Threads).unwrap();
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::number("index", 1)]).await.unwrap();
     disk.fill();
@@ -64,7 +64,7 @@ async fn the_agent_s_state_is_written_again_once_there_is_room() {
     state.write(vec![Write::number("index", 2)]).await.unwrap();
     drop(state);
     running.await.unwrap();
-    assert_eq!(state::open(&path, Workers::Threads).unwrap().1.index, 2);
+    assert_eq!(state::open(&path, Workers::Threads).unwrap().loaded.index, 2);
 }
 
 #[tokio::test]

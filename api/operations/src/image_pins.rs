@@ -23,6 +23,7 @@ use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{ContainerSpec, NodeId, NodeState, Service, ServiceSpec, Timestamp};
+use skep_proto::platform::ImagePlatform;
 use skep_proto::reference::{self, full_image, is_builtin};
 
 use crate::Backend;
@@ -390,20 +391,19 @@ fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
     let architecture = parts.next().unwrap_or_default();
     // An index may have others as well.
     let is_known = index.is_none() && !os.is_empty() && !architecture.is_empty();
-    let platforms = is_known.then(|| (architecture, os, parts.next().unwrap_or_default()));
-    Distribution {
-        digest,
-        media_type: media_type.to_owned(),
-        size: manifest.len() as u64,
-        platforms: platforms.into_iter().collect(),
-    }
+    let variant = parts.next().unwrap_or_default();
+    let platforms = if is_known { vec![ImagePlatform { architecture, os, variant }] } else { Vec::new() };
+    Distribution { digest, media_type: media_type.to_owned(), size: manifest.len() as u64, platforms }
 }
 
 /// The platforms of the nodes that can run an image. Nodes of arm64 run 32-bit ARM images, which Docker's client lets go
 /// to any node (moby `client/service_create.go`).
 fn platforms(found: Distribution) -> Vec<Platform> {
-    let mut all: Vec<_> =
-        found.platforms.into_iter().map(|(architecture, os, _)| Platform { architecture, os }).collect();
+    let mut all: Vec<_> = found
+        .platforms
+        .into_iter()
+        .map(|ImagePlatform { architecture, os, .. }| Platform { architecture, os })
+        .collect();
     let linux = |architecture: &str| Platform { architecture: architecture.into(), os: "linux".into() };
     if all.contains(&linux("arm")) && !all.contains(&linux("arm64")) {
         all.push(linux("arm64"));
@@ -510,7 +510,8 @@ mod tests {
         let found = describe("a:1", &shared);
         assert_eq!((found.digest.as_str(), found.media_type.as_str(), found.platforms.len()), ("sha256:1", INDEX, 0));
         let found = describe("a:1", &SharedManifest { is_local: true, ..shared.clone() });
-        assert_eq!(found.platforms, [("arm64".into(), "linux".into(), "v8".into())]);
+        let platform = ImagePlatform { architecture: "arm64".into(), os: "linux".into(), variant: "v8".into() };
+        assert_eq!(found.platforms, [platform]);
         assert!(found.digest.starts_with("sha256:") && found.media_type == "m");
         assert_eq!(describe("a@sha256:2", &shared).digest, "sha256:2");
     }

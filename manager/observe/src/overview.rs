@@ -14,6 +14,7 @@ use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::backup::{BackupTarget, Place, StateBackups, restored_path};
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
 use skep_proto::model::document::Kind;
+use skep_proto::model::follow::Follow;
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::role::Role;
@@ -136,8 +137,7 @@ pub struct Overview {
     /// The webhooks that do not get their messages, by the path of their document.
     pub undelivered: Vec<(String, skep_proto::model::document::records::Undelivered)>,
     pub conflicts: Vec<skep_core::ownership::Conflict>,
-    /// The followed stacks, each with the time of its last change.
-    pub follows: Vec<(String, Timestamp, skep_proto::model::follow::Follow)>,
+    pub follows: Vec<FollowedStack>,
     /// The stacks that are previews.
     pub previews: std::collections::BTreeSet<String>,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
@@ -152,6 +152,15 @@ pub struct Overview {
     pub routes: Vec<RouteStatus>,
     /// Positions of the nodes.
     positions: HashMap<NodeId, usize>,
+}
+
+/// A stack that follows a repository.
+#[derive(Debug, Clone)]
+pub struct FollowedStack {
+    pub stack: String,
+    /// The last change of its document.
+    pub changed_at: Timestamp,
+    pub follow: Follow,
 }
 
 #[derive(Debug, Clone)]

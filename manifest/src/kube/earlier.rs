@@ -18,7 +18,7 @@ use std::rc::Rc;
 use serde_json::{Map, Value, json};
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::stack::wanted::object::{Key, Object, namespace_of};
+use skep_proto::model::stack::wanted::object::{Object, ObjectKey, namespace_of};
 use skep_proto::model::{FileKind, ServiceSpec};
 
 use super::build;
@@ -55,7 +55,7 @@ pub fn read(
 ) -> Read {
     let mut given = Vec::new();
     documents.iter().for_each(|document| flatten(document, &mut given));
-    let mut keys: BTreeSet<Key> = given.iter().map(|node| key_of(node)).collect();
+    let mut keys: BTreeSet<ObjectKey> = given.iter().map(|node| key_of(node)).collect();
     let is_of_others = |object: &&Object| !keys.contains(&object.key()) && !scope.covers(&object.file);
     let mut others: Vec<&Object> = earlier.iter().filter(is_of_others).collect();
     let again = reread_secrets(&given, &others, scope, cluster, problems);
@@ -126,14 +126,14 @@ pub(super) fn is_login(object: &Object) -> bool {
     object.document["type"].as_str().is_some_and(pod::is_credentials)
 }
 
-fn key_of(node: &Node) -> Key {
+fn key_of(node: &Node) -> ObjectKey {
     let text = |node: Option<&Rc<Node>>| node?.as_text().filter(|text| !text.is_empty()).map(str::to_owned);
     let meta = |key: &str| text(node.get("metadata").and_then(|meta| meta.get(key)));
-    (
-        text(node.get("kind")).unwrap_or_default(),
-        meta("namespace").unwrap_or_else(|| DEFAULT.to_owned()),
-        meta("name").unwrap_or_default(),
-    )
+    ObjectKey {
+        kind: text(node.get("kind")).unwrap_or_default(),
+        namespace: meta("namespace").unwrap_or_else(|| DEFAULT.to_owned()),
+        name: meta("name").unwrap_or_default(),
+    }
 }
 
 fn objects_of<'a>(
@@ -263,7 +263,7 @@ fn shown_in_variables(documents: impl Iterator<Item = Value>) -> Shown {
 /// Removes the content of a Secret, except for values that services show, and stores the names of the secrets in the
 /// cluster.
 fn remove_content(object: &mut Object, shown: &Shown, stack: &str) {
-    let (_, namespace, name) = object.key();
+    let ObjectKey { namespace, name, .. } = object.key();
     let mut names = object.secrets();
     let is_login = is_login(object);
     let is_shown = |key: &str| {
@@ -307,12 +307,12 @@ fn declared_secrets(
     stack: &str,
     problems: &mut Problems,
 ) -> Vec<DeclaredFile> {
-    let names: BTreeMap<Key, BTreeMap<String, String>> =
+    let names: BTreeMap<ObjectKey, BTreeMap<String, String>> =
         kept.iter().map(|object| (object.key(), object.secrets())).collect();
     let mut files = Vec::new();
     for node in given {
         let key = key_of(node);
-        let (kind, namespace, object) = &key;
+        let ObjectKey { kind, namespace, name: object } = &key;
         if kind != "Secret" {
             continue;
         }
@@ -356,7 +356,7 @@ fn reread_secrets(
     let mut found = Vec::new();
     for object in others {
         let key = object.key();
-        let (kind, namespace, name) = &key;
+        let ObjectKey { kind, namespace, name } = &key;
         let is_wanted = kind == "Secret" && wanted.contains(&(namespace.clone(), name.clone()));
         if !is_wanted || object.file.is_empty() || (object.secrets().is_empty() && !is_login(object)) {
             continue;

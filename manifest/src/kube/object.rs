@@ -19,8 +19,8 @@ use crate::yaml::Node;
 
 #[derive(Debug, Default)]
 pub struct Objects {
-    /// ConfigMaps and Secrets by kind, namespace and name.
-    data: BTreeMap<(FileKind, String, String), Data>,
+    /// ConfigMaps and Secrets.
+    data: BTreeMap<DataName, Data>,
     /// By namespace and name.
     claims: BTreeMap<(String, String), Claim>,
     /// The labels that skep's StorageClasses give to volumes, by name.
@@ -39,6 +39,20 @@ pub struct Objects {
     pub workloads: Vec<Workload>,
     pub ingresses: Vec<super::ingress::Ingress>,
     pub autoscalers: Vec<super::autoscaler::Autoscaler>,
+}
+
+/// Identifies a ConfigMap or a Secret.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DataName {
+    pub kind: FileKind,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl DataName {
+    pub fn new(kind: FileKind, namespace: &str, name: &str) -> Self {
+        Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
 }
 
 const NEEDS_SUBNET: &str = "it needs a free subnet for pods in the cluster's address pools";
@@ -164,22 +178,23 @@ impl Objects {
 
     fn read_plain(&mut self, kind: &str, node: &Rc<Node>, meta: meta::Meta, problems: &mut Problems) {
         let location = meta.location;
-        let key = (meta.namespace.clone(), meta.name.clone());
+        let namespace = meta.namespace.clone();
+        let name = meta.name.clone();
         let is_double = match kind {
             "ConfigMap" | "Secret" => {
                 let kind = if kind == "Secret" { FileKind::Secret } else { FileKind::Config };
                 let data = data::read(kind, node, meta, problems);
-                self.data.insert((kind, key.0.clone(), key.1.clone()), data).is_some()
+                self.data.insert(DataName::new(kind, &namespace, &name), data).is_some()
             }
             "Service" => {
                 let is_double =
-                    self.services.iter().any(|known| (&known.meta.namespace, &known.meta.name) == (&key.0, &key.1));
+                    self.services.iter().any(|known| known.meta.namespace == namespace && known.meta.name == name);
                 self.services.push(service::read(node, meta, self.known.has_pod_network(), problems));
                 is_double
             }
             "PersistentVolumeClaim" => {
                 let claim = claim::read(node, meta, problems);
-                self.claims.insert(key.clone(), claim).is_some()
+                self.claims.insert((namespace.clone(), name.clone()), claim).is_some()
             }
             _ => {
                 self.namespace_labels.insert(meta.name, meta.labels);
@@ -187,7 +202,7 @@ impl Objects {
             }
         };
         if is_double {
-            problems.add(location, format!("the {kind} {} is declared twice in the namespace {}", key.1, key.0));
+            problems.add(location, format!("the {kind} {name} is declared twice in the namespace {namespace}"));
         }
     }
 
@@ -199,7 +214,7 @@ impl Objects {
     }
 
     pub fn data(&self, kind: FileKind, namespace: &str, name: &str) -> Option<&Data> {
-        self.data.get(&(kind, namespace.to_owned(), name.to_owned()))
+        self.data.get(&DataName::new(kind, namespace, name))
     }
 
     pub fn claim(&self, namespace: &str, name: &str) -> Option<&Claim> {

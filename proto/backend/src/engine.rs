@@ -29,6 +29,7 @@ use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, Labels, Network, Timestamp};
+use skep_proto::platform::ImagePlatform;
 
 use super::build::Builder;
 use super::events::EventFeed;
@@ -383,14 +384,20 @@ pub enum FileAnswer {
 
 pub type LogBatches = BoxStream<'static, std::io::Result<LogBatch>>;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ContainerCounts {
+    pub running: u64,
+    pub paused: u64,
+    pub stopped: u64,
+}
+
 /// What `docker info` shows of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EngineInfo {
     /// Stable id of this engine.
     pub id: String,
     pub name: String,
-    /// (running, paused, stopped).
-    pub containers: (u64, u64, u64),
+    pub containers: ContainerCounts,
     pub images: u64,
     pub cpus: u64,
     /// In bytes.
@@ -497,8 +504,7 @@ pub struct Distribution {
     pub media_type: String,
     /// In bytes.
     pub size: u64,
-    /// (architecture, os, variant).
-    pub platforms: Vec<(String, String, String)>,
+    pub platforms: Vec<ImagePlatform>,
 }
 
 /// Why the engine refuses or fails. Clients match some of these texts: those keep Docker's words.

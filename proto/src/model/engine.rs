@@ -11,6 +11,7 @@ pub use super::cgroup::CgroupSettings;
 use super::container::{Driver, Healthcheck};
 use super::isolation::Isolation;
 use super::service::Protocol;
+use super::stdio::AttachedStreams;
 use super::task::Resources;
 use super::{ContainerId, ContainerSpec, Health, Labels, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -43,8 +44,8 @@ pub struct ContainerConfig {
     pub isolation: Isolation,
     /// Close standard input when the first client that attached to it disconnects.
     pub stdin_once: bool,
-    /// Streams to which the creating client attaches: input, output, error. Only for inspection.
-    pub attach: (bool, bool, bool),
+    /// Only for inspection.
+    pub attach: AttachedStreams,
     /// `None` for the node's default. Once the container exists: for json-file without options.
     pub log: Option<Driver>,
     /// `None` for a plain container.

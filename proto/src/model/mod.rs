@@ -61,6 +61,7 @@ pub mod stack;
 pub mod standby;
 pub mod stats;
 pub mod status;
+pub mod stdio;
 pub mod storage;
 pub mod survey;
 pub mod task;

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use skep_agent::executor::Cause;
 use skep_agent::executor::files::Files;
 use skep_agent::reports::Reports;
+use skep_agent::state::OpenedState;
 use skep_agent::state::assignment_set::AssignmentSet;
 use skep_agent::state::desired::Desired;
 use skep_agent::task::Tasks;
@@ -108,7 +109,7 @@ impl Machine {
     }
 
     pub fn boot(&self) {
-        let (state, loaded, writer) = skep_agent::state::forgotten();
+        let OpenedState { state, loaded, writer } = skep_agent::state::forgotten();
         let reports = Arc::new(Reports::new(state.clone(), []));
         let desired =
             Arc::new(Desired::new(AssignmentSet::from(&loaded), state, Arc::clone(&reports), Files::default()));

@@ -20,7 +20,7 @@ pub use lines::{Heredoc, Line};
 pub use mount::{Mount, MountError, MountType, Sharing};
 pub use ports::{ExposedPorts, ParsePortsError};
 pub use sources::{is_remote, paths_of};
-pub use stages::{Base, Dockerfile, Stage, platform_arguments};
+pub use stages::{Base, Dockerfile, GlobalArgument, Stage, platform_arguments};
 
 /// Limit on the size of a Dockerfile in bytes. Generated ones of some 100 KB exist.
 pub const MAX_SIZE: usize = 4 << 20;

@@ -17,7 +17,7 @@ pub struct Dockerfile {
     /// `# syntax=`; empty without one.
     pub syntax: String,
     /// `ARG` before the first `FROM`.
-    pub arguments: Vec<(String, Option<String>, Lines)>,
+    pub arguments: Vec<GlobalArgument>,
     pub stages: Vec<Stage>,
     /// `# check=`; empty without one.
     pub(crate) check: String,
@@ -25,6 +25,15 @@ pub struct Dockerfile {
     pub(crate) comments: BTreeMap<u32, Vec<String>>,
     /// What reading the lines found; see [`Self::check`].
     pub(crate) warnings: Vec<Warning>,
+}
+
+/// One name that an `ARG` before the first `FROM` declares.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GlobalArgument {
+    pub name: String,
+    /// With its variables.
+    pub default: Option<String>,
+    pub lines: Lines,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +90,9 @@ impl Dockerfile {
                 }
                 (kind, Some(stage)) => stage.instructions.push(Instruction { kind, ..instruction }),
                 (Kind::Arg(arguments), None) => {
-                    made.arguments.extend(arguments.into_iter().map(|(name, value)| (name, value, line.lines)));
+                    for (name, default) in arguments {
+                        made.arguments.push(GlobalArgument { name, default, lines: line.lines });
+                    }
                 }
                 (_, None) => return Err(Error::new(line.lines, "no build stage in current context: begin with FROM")),
             }
@@ -145,13 +156,13 @@ impl Dockerfile {
         let mut values = platform.clone();
         values
             .extend(given.iter().filter(|(name, _)| platform.contains_key(*name)).map(|(a, b)| (a.clone(), b.clone())));
-        for (name, default, at) in &self.arguments {
+        for GlobalArgument { name, default, lines } in &self.arguments {
             let value = match (given.get(name), default) {
                 (Some(value), _) => Some(value.clone()),
                 (None, Some(default)) => Some(
                     expander
                         .word(default, &|name: &str| values.get(name).cloned())
-                        .map_err(|text| Error::new(*at, text))?,
+                        .map_err(|text| Error::new(*lines, text))?,
                 ),
                 (None, None) => None,
             };

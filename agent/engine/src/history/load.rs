@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_proto::model::Timestamp;
 use skep_proto::model::history::{HistoryQuery, LOAD_STEP_SECONDS, LoadHistory, MAX_LOAD_POINTS, Origin, StepLoad};
 use skep_proto::model::load::LoadPoint;
@@ -40,22 +40,64 @@ struct Stored {
     at: u64,
     #[serde(rename = "NodeID")]
     node_id: String,
-    /// Stack, name, and the fields of [`StepLoad`].
-    services: Vec<(String, String, u64, u64, u64)>,
-    /// Stack, name, and the answers.
+    services: Vec<StoredLoad>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    requests: Vec<(String, String, Counts)>,
+    requests: Vec<StoredRequests>,
+}
+
+/// What a service used in one step.
+struct StoredLoad {
+    stack: String,
+    service: String,
+    load: StepLoad,
+}
+
+/// An array, which keeps the lines short.
+impl Serialize for StoredLoad {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let StepLoad { cpu, memory, peak_memory } = self.load;
+        (&self.stack, &self.service, cpu, memory, peak_memory).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for StoredLoad {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (stack, service, cpu, memory, peak_memory) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { stack, service, load: StepLoad { cpu, memory, peak_memory } })
+    }
+}
+
+/// What the gateway answered for a service in one step.
+struct StoredRequests {
+    stack: String,
+    service: String,
+    counts: Counts,
+}
+
+/// An array, which keeps the lines short.
+impl Serialize for StoredRequests {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.stack, &self.service, &self.counts).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for StoredRequests {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (stack, service, counts) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { stack, service, counts })
+    }
 }
 
 impl StepSums {
     fn stored(&self) -> Vec<Stored> {
         let mut nodes = BTreeMap::<&String, Stored>::new();
         for (LoadKey { node_id: node, stack, service }, sum) in &self.sums {
-            let StepLoad { cpu, memory, peak_memory } = sum.mean(self.samples);
-            nodes.entry(node).or_default().services.push((stack.clone(), service.clone(), cpu, memory, peak_memory));
+            let load = StoredLoad { stack: stack.clone(), service: service.clone(), load: sum.mean(self.samples) };
+            nodes.entry(node).or_default().services.push(load);
         }
         for (LoadKey { node_id: node, stack, service }, counts) in &self.requests {
-            nodes.entry(node).or_default().requests.push((stack.clone(), service.clone(), counts.clone()));
+            let requests = StoredRequests { stack: stack.clone(), service: service.clone(), counts: counts.clone() };
+            nodes.entry(node).or_default().requests.push(requests);
         }
         nodes.into_iter().map(|(node, stored)| Stored { at: self.at, node_id: node.clone(), ..stored }).collect()
     }
@@ -111,19 +153,20 @@ impl History {
             if taken.replace(stored.at) == Some(stored.at) {
                 return;
             }
-            for (stack, service, cpu, memory, peak_memory) in stored.services {
+            for StoredLoad { stack, service, load } in stored.services {
                 if query.selects_service(&stack, &service) {
                     let sum = history.services.entry(service).or_default().entry(step_of(stored.at, length));
                     sum.or_insert_with(|| {
                         points += 1;
                         StepLoad::default()
                     })
-                    .add(StepLoad { cpu, memory, peak_memory });
+                    .add(load);
                 }
             }
-            for (_, service, counts) in
-                stored.requests.into_iter().filter(|(stack, service, _)| query.selects_service(stack, service))
-            {
+            for StoredRequests { stack, service, counts } in stored.requests {
+                if !query.selects_service(&stack, &service) {
+                    continue;
+                }
                 let series = history.requests.entry(service).or_default();
                 points += usize::from(!series.contains_key(&step_of(stored.at, length)));
                 series.entry(step_of(stored.at, length)).or_default().add(&counts);

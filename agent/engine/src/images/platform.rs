@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_proto::digest::Digest;
-use skep_proto::platform::go_architecture;
+use skep_proto::platform::{ImagePlatform, go_architecture};
 
 use super::error::ImageError;
 
@@ -130,6 +130,12 @@ impl fmt::Display for Platform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.os, self.architecture)?;
         if self.variant.is_empty() { Ok(()) } else { write!(f, "/{}", self.variant) }
+    }
+}
+
+impl From<Platform> for ImagePlatform {
+    fn from(platform: Platform) -> Self {
+        Self { architecture: platform.architecture, os: platform.os, variant: platform.variant }
     }
 }
 

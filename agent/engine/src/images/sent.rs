@@ -207,8 +207,8 @@ mod tests {
     }
 
     fn texts(layers: &SentLayers) -> Vec<String> {
-        let read = |(_, _, _, digest)| io::read_to_string(layers.file(&digest).unwrap().read().unwrap()).unwrap();
-        layers.listing.files().map(read).collect()
+        let read = |digest| io::read_to_string(layers.file(&digest).unwrap().read().unwrap()).unwrap();
+        layers.listing.files().map(|file| read(file.digest)).collect()
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! A container for tests.
 
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode};
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec};
 
@@ -20,7 +21,7 @@ pub fn config() -> ContainerConfig {
         privileged: false,
         isolation: Default::default(),
         stdin_once: false,
-        attach: (false, false, false),
+        attach: AttachedStreams::default(),
         log: None,
         task: None,
         console_size: (0, 0),

@@ -9,7 +9,7 @@ use skep_archive::Node;
 use skep_proto::model::sent_files::compare::{
     Difference, Found, Verdict, forget_untracked, is_loss, verdict, would_mix,
 };
-use skep_proto::model::sent_files::{Content, Entry, Listing, SentPart, Tracking};
+use skep_proto::model::sent_files::{Content, Entry, EntryPair, Listing, SentPart, Tracking};
 
 use super::Scope;
 use super::disk::{Disk, FOLDER_MODE, create, find, make_folder, mode_of, set_metadata, set_mode};
@@ -112,7 +112,7 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
 
 /// The record after the delivery. A file that is not written again keeps its time.
 fn next(others: Listing, sent: &Listing, new: &Listing) -> Listing {
-    let own = sent.beside(new).filter_map(|(path, sent, new)| {
+    let own = sent.beside(new).filter_map(|EntryPair { path, old: sent, new }| {
         let new = new?;
         let mtime = sent.filter(|sent| sent.content == new.content).unwrap_or(new).mtime;
         Some((path.to_vec(), Entry { mtime, ..new.clone() }))

@@ -56,8 +56,8 @@ impl Volume {
         let listing = listing(files);
         fs::create_dir(layer.path().join("files")).unwrap();
         fs::write(layer.path().join("listing"), listing.encode()).unwrap();
-        for (position, (path, ..)) in listing.files().enumerate() {
-            let (_, text) = files.iter().find(|(own, _)| own.as_bytes() == path).unwrap();
+        for (position, file) in listing.files().enumerate() {
+            let (_, text) = files.iter().find(|(own, _)| own.as_bytes() == file.path).unwrap();
             fs::write(layer.path().join(format!("files/{position}")), text).unwrap();
         }
         let part = SentPart { listing: listing.id().to_string(), ..SentPart::default() };

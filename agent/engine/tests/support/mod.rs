@@ -14,6 +14,7 @@ use skep_engine::runtime::rootfs::OverlayApi;
 use skep_proto::model::engine::{
     ContainerConfig, ContainerRestart, ExecConfig, ImageConfig, LogQuery, NetworkMode, OutputStream,
 };
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec, Timestamp};
 use skep_test_support::TIMEOUT;
@@ -90,7 +91,7 @@ impl Node {
             privileged: false,
             isolation: Default::default(),
             stdin_once: false,
-            attach: (false, false, false),
+            attach: AttachedStreams::default(),
             log: None,
             task: None,
             console_size: (0, 0),

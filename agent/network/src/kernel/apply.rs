@@ -470,6 +470,6 @@ fn is_ordinary(peer: &Peer, own: &NodeIdentity) -> bool {
     Some(peer.node) != own.node && !peer.serves_api && !lowers_mtu
 }
 
-fn udp_ports<'a>(ports: impl Iterator<Item = &'a plan::ingress::Port>) -> BTreeSet<u16> {
-    ports.filter(|(protocol, ..)| *protocol == Protocol::Udp).map(|(_, port, _)| *port).collect()
+fn udp_ports<'a>(ports: impl Iterator<Item = &'a plan::ingress::ListenPort>) -> BTreeSet<u16> {
+    ports.filter(|port| port.protocol == Protocol::Udp).map(|port| port.number).collect()
 }

@@ -14,16 +14,16 @@ use super::{Inner, NodeNetwork, blocking};
 use crate::doctor::{self, Socket};
 use crate::error::{NetworkError, Step};
 use crate::plan::change::ViewChange;
-use crate::plan::ingress::{self, Ingress, Port};
+use crate::plan::ingress::{self, Ingress, ListenPort};
 use crate::plan::listeners::{Listeners, overlapping, spare};
 
 #[derive(Default)]
 pub(super) struct HostSockets {
     listeners: Listeners,
     /// Those that the node's rules leave out.
-    spared: BTreeSet<Port>,
+    spared: BTreeSet<ListenPort>,
     /// Names of the programs behind the reported ones.
-    programs: BTreeMap<Port, String>,
+    programs: BTreeMap<ListenPort, String>,
     /// The managers decide between the gateway and services.
     pub gateway_ports: Vec<u16>,
 }
@@ -59,9 +59,11 @@ impl Inner {
             self.apply_view(full).await?;
         }
         drop(applying);
-        let is_known = |(protocol, number, _): &Port| match protocol {
-            Protocol::Udp => [self.config.wireguard_port, self.config.vxlan_port, ENCRYPTED_PORT].contains(number),
-            Protocol::Tcp | Protocol::Sctp => [CLUSTER_PORT, PEERS_PORT].contains(number),
+        let is_known = |port: &ListenPort| match port.protocol {
+            Protocol::Udp => {
+                [self.config.wireguard_port, self.config.vxlan_port, ENCRYPTED_PORT].contains(&port.number)
+            }
+            Protocol::Tcp | Protocol::Sctp => [CLUSTER_PORT, PEERS_PORT].contains(&port.number),
         };
         let stable: BTreeSet<_> = self.sockets.lock().listeners.stable().filter(|port| !is_known(port)).collect();
         let reported = contested.iter().chain(stable.difference(&contested)).take(MAX_REPORTED);
@@ -70,7 +72,7 @@ impl Inner {
     }
 
     /// Looks for the program of a port once, since that reads the descriptors of all processes.
-    fn with_programs(&self, sockets: &BTreeMap<Port, Socket>) -> Vec<Listener> {
+    fn with_programs(&self, sockets: &BTreeMap<ListenPort, Socket>) -> Vec<Listener> {
         let mut names = std::mem::take(&mut self.sockets.lock().programs);
         names.retain(|port, _| sockets.contains_key(port));
         if names.len() < sockets.len() {
@@ -82,7 +84,12 @@ impl Inner {
         self.sockets.lock().programs.clone_from(&names);
         names
             .into_iter()
-            .map(|((protocol, port, address), program)| Listener { protocol, port, address, program })
+            .map(|(ListenPort { protocol, number, address }, program)| Listener {
+                protocol,
+                port: number,
+                address,
+                program,
+            })
             .collect()
     }
 
@@ -111,27 +118,28 @@ impl Inner {
         ingress
     }
 
-    fn contested(&self, view: &NetworkView) -> BTreeSet<Port> {
+    fn contested(&self, view: &NetworkView) -> BTreeSet<ListenPort> {
         // A stored service may have this port. No tunnel needs it while the node is alone.
-        let is_idle =
-            |port: &Port| view.peers.len() == 1 && (port.0, port.1) == (Protocol::Udp, self.config.wireguard_port);
+        let is_idle = |port: &ListenPort| {
+            view.peers.len() == 1 && port.protocol == Protocol::Udp && port.number == self.config.wireguard_port
+        };
         let published = view.services.keys().flat_map(|id| ingress::ports(view, *id)).map(|(port, _)| port);
         self.sockets.lock().listeners.contested(published.filter(|port| !is_idle(port)))
     }
 
-    async fn read_sockets(self: &Arc<Self>, is_regular: bool) -> Result<BTreeMap<Port, Socket>, NetworkError> {
+    async fn read_sockets(self: &Arc<Self>, is_regular: bool) -> Result<BTreeMap<ListenPort, Socket>, NetworkError> {
         let inner = self.clone();
         let read = move || inner.netns.enter(read_tables).and_then(|read| read).step("read the node's sockets");
         let mut sockets = blocking(read).await?;
         let mut known = self.sockets.lock();
-        sockets.retain(|port, _| port.0 != Protocol::Tcp || !known.gateway_ports.contains(&port.1));
+        sockets.retain(|port, _| port.protocol != Protocol::Tcp || !known.gateway_ports.contains(&port.number));
         known.listeners.observe(sockets.keys().copied().collect(), is_regular);
         Ok(sockets)
     }
 }
 
 /// Of the calling thread's namespace.
-fn read_tables() -> io::Result<BTreeMap<Port, Socket>> {
+fn read_tables() -> io::Result<BTreeMap<ListenPort, Socket>> {
     let mut sockets = BTreeMap::new();
     for (protocol, table) in
         [(Protocol::Tcp, "tcp"), (Protocol::Tcp, "tcp6"), (Protocol::Udp, "udp"), (Protocol::Udp, "udp6")]
@@ -146,7 +154,7 @@ fn read_tables() -> io::Result<BTreeMap<Port, Socket>> {
                 Some(socket) if socket.address.is_multicast() => {}
                 Some(socket) => {
                     let address = (!socket.address.is_unspecified()).then_some(socket.address);
-                    sockets.insert((protocol, socket.port, address), socket);
+                    sockets.insert(ListenPort { protocol, number: socket.port, address }, socket);
                 }
                 // Listeners come first (the kernel's proc_net_tcp.rst), and a busy node has many connections.
                 None if protocol == Protocol::Tcp => break,

@@ -14,7 +14,7 @@ use super::state::{LastKnownCluster, Record};
 use crate::config::Underlay;
 use crate::error::NetworkError;
 use crate::plan::encryption::MeshTransport;
-use crate::plan::ingress::{Port, Published};
+use crate::plan::ingress::{ListenPort, Published};
 use crate::record;
 use crate::spec::DnsPorts;
 
@@ -110,13 +110,26 @@ struct PersistedExtra {
     twins: BTreeMap<(Protocol, u16), Vec<Ipv4Addr>>,
 }
 
-/// Fourth part: ports on one address, each with its target, its tasks, and those that have IPv6. An older daemon must
-/// not find them among the others, which it opens on all addresses.
-type PersistedBound = BTreeMap<Port, (u16, Vec<Ipv4Addr>, Vec<Ipv4Addr>)>;
+/// Fourth part: ports on one address. An older daemon must not find them among the others, which it opens on all
+/// addresses.
+type PersistedBound = BTreeMap<ListenPort, PersistedTasks>;
+
+/// The fields of [`Published`], in the order of the record.
+#[derive(Debug, Serialize, Deserialize)]
+struct PersistedTasks {
+    target: u16,
+    tasks: Vec<Ipv4Addr>,
+    twins: Vec<Ipv4Addr>,
+}
 
 impl LastKnownCluster {
     pub fn write(&self, path: &Path) -> Result<(), NetworkError> {
-        let open = || self.ingress.iter().filter(|(port, _)| port.2.is_none()).map(|(port, to)| ((port.0, port.1), to));
+        let open = || {
+            self.ingress
+                .iter()
+                .filter(|(port, _)| port.address.is_none())
+                .map(|(port, to)| ((port.protocol, port.number), to))
+        };
         let v4 = PersistedV4 {
             index: self.index,
             underlay: self.underlay.v4,
@@ -133,9 +146,10 @@ impl LastKnownCluster {
             mesh: self.mesh,
             twins: lacking.map(|(port, to)| (port, to.twins.clone())).collect(),
         };
-        let bound = self.ingress.iter().filter(|(port, _)| port.2.is_some());
-        let bound: PersistedBound =
-            bound.map(|(port, to)| (*port, (to.target, to.tasks.clone(), to.twins.clone()))).collect();
+        let bound = self.ingress.iter().filter(|(port, _)| port.address.is_some());
+        let persisted =
+            |to: &Published| PersistedTasks { target: to.target, tasks: to.tasks.clone(), twins: to.twins.clone() };
+        let bound: PersistedBound = bound.map(|(port, to)| (*port, persisted(to))).collect();
         record::write(path, &(v4, v6, more, bound))
     }
 
@@ -155,13 +169,13 @@ impl LastKnownCluster {
             peers.entry(index).or_default().v6 = Some(address);
         }
         let underlay = Underlay { v4: v4.underlay, v6: v6.underlay };
-        let published = |(port, (target, tasks)): ((Protocol, u16), (_, Vec<Ipv4Addr>))| {
-            let twins = more.twins.remove(&port).unwrap_or_else(|| tasks.clone());
-            ((port.0, port.1, None), Arc::new(Published { target, tasks, twins }))
+        let published = |((protocol, number), (target, tasks)): (_, (_, Vec<Ipv4Addr>))| {
+            let twins = more.twins.remove(&(protocol, number)).unwrap_or_else(|| tasks.clone());
+            (ListenPort::on_all_addresses(protocol, number), Arc::new(Published { target, tasks, twins }))
         };
-        let bound = bound
-            .into_iter()
-            .map(|(port, (target, tasks, twins))| (port, Arc::new(Published { target, tasks, twins })));
+        let bound = bound.into_iter().map(|(port, PersistedTasks { target, tasks, twins })| {
+            (port, Arc::new(Published { target, tasks, twins }))
+        });
         let ingress = v4.ingress.into_iter().map(published).chain(bound).collect();
         Self { index: v4.index, underlay, peers, ipv4_only: more.ipv4_only, mesh: more.mesh, ingress }
     }
@@ -201,6 +215,18 @@ mod tests {
     }
 
     #[test]
+    fn a_port_on_one_address_is_stored_as_its_values_in_order() {
+        let task = Ipv4Addr::new(100, 64, 0, 2);
+        let port = ListenPort { protocol: Protocol::Udp, number: 53, address: Some([192, 0, 2, 1].into()) };
+        let tasks = PersistedTasks { target: 5353, tasks: vec![task], twins: Vec::new() };
+        let values = (port.protocol, port.number, port.address, 5353_u16, vec![task], Vec::<Ipv4Addr>::new());
+        assert_eq!(
+            postcard::to_extend(&(port, tasks), Vec::new()).unwrap(),
+            postcard::to_extend(&values, Vec::new()).unwrap()
+        );
+    }
+
+    #[test]
     fn the_node_record_has_both_ip_versions_and_older_formats_are_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.record");
@@ -217,7 +243,8 @@ mod tests {
             ingress: [(80, None, vec![]), (81, None, vec![own]), (82, v4, vec![])]
                 .map(|(port, address, twins)| {
                     let published = Published { target: 8080, tasks: vec![own], twins };
-                    ((Protocol::Tcp, port, address.map(std::net::IpAddr::V4)), Arc::new(published))
+                    let address = address.map(std::net::IpAddr::V4);
+                    (ListenPort { protocol: Protocol::Tcp, number: port, address }, Arc::new(published))
                 })
                 .into_iter()
                 .collect(),
@@ -231,7 +258,7 @@ mod tests {
         assert_eq!((read.underlay.v6, read.ipv4_only, read.mesh), (v6, BTreeSet::new(), MeshTransport::default()));
         all.write(&path).unwrap();
         let (earlier, _) = record::read_with::<PersistedV4, PersistedV6>(&path).unwrap();
-        assert_eq!(earlier.ingress.keys().map(|port| port.1).collect::<Vec<_>>(), [80, 81]);
+        assert_eq!(earlier.ingress.keys().map(|(_, number)| *number).collect::<Vec<_>>(), [80, 81]);
         let old = PersistedV4 { index: Some(7), underlay: v4, peers: [(2, own)].into(), ..PersistedV4::default() };
         record::write(&path, &old).unwrap();
         let read = LastKnownCluster::read(&path);

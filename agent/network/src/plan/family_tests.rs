@@ -9,8 +9,8 @@ use skep_proto::model::NetworkId;
 use skep_proto::model::pod::PortRedirect;
 use skep_proto::model::service::Protocol;
 
-use super::ingress::Published;
-use super::node::{BridgeFacts, NodeFacts, PublishedTarget, node_tables};
+use super::ingress::{ListenPort, Published};
+use super::node::{BridgeFacts, HostBinding, NodeFacts, PublishedTarget, node_tables};
 use super::overlay::switch_table;
 use super::vip::{VipBackends, sandbox_tables};
 use crate::config::{LinkNames, Underlay, twin};
@@ -74,9 +74,10 @@ prop_compose! {
         ports in proptest::collection::btree_map("sk-p[0-9]{1,3}", sender(), 0..4),
         tasks in proptest::collection::btree_set(any::<Ipv4Addr>(), 0..4),
         host_ports in proptest::collection::btree_map(
-            (Just(Protocol::Tcp), any::<Option<IpAddr>>(), any::<u16>()), (published_target(), any::<u16>()), 0..4),
+            any::<(Option<IpAddr>, u16)>().prop_map(|(bind, port)| HostBinding { protocol: Protocol::Tcp, bind, port }),
+            (published_target(), any::<u16>()), 0..4),
         ingress in proptest::collection::btree_map(
-            (Just(Protocol::Udp), any::<u16>()),
+            any::<u16>().prop_map(|number| ListenPort::on_all_addresses(Protocol::Udp, number)),
             (any::<u16>(), proptest::collection::vec(any::<Ipv4Addr>(), 1..14)), 0..4),
         subnet6: Option<u64>,
     ) -> NodeFacts {
@@ -88,7 +89,9 @@ prop_compose! {
             isolated: false,
             routed: false,
         };
-        let published = |(port, (target, tasks)): ((Protocol, u16), (_, Vec<Ipv4Addr>))| ((port.0, port.1, None), Arc::new(Published { target, twins: tasks.clone(), tasks }));
+        let published = |(port, (target, tasks)): (ListenPort, (_, Vec<Ipv4Addr>))| {
+            (port, Arc::new(Published { target, twins: tasks.clone(), tasks }))
+        };
 NodeFacts { mesh_replies: crate::config::MeshReplies::EgressHook,
 api: None,
             names: LinkNames::new("sk"),

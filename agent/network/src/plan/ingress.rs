@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
 use skep_proto::model::ServiceId;
 use skep_proto::model::kube::backends::{Frontend, Listener, Resolved};
 use skep_proto::model::service::{Protocol, PublishMode};
@@ -41,12 +42,28 @@ impl Published {
     }
 }
 
-/// A port that is published on every node: on all its addresses, or on one if the node has it.
-pub type Port = (Protocol, u16, Option<IpAddr>);
+/// A port of the node, which the routing mesh publishes or on which a program listens. A port that is published on one
+/// address is open only on the nodes that have it.
+///
+/// The node's record has the fields in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ListenPort {
+    pub protocol: Protocol,
+    pub number: u16,
+    /// `None` for all addresses.
+    pub address: Option<IpAddr>,
+}
+
+impl ListenPort {
+    /// It sorts before the ports with the same protocol and number on one address.
+    pub fn on_all_addresses(protocol: Protocol, number: u16) -> Self {
+        Self { protocol, number, address: None }
+    }
+}
 
 /// All published ports of the routing mesh. A port without tasks is not included: the node refuses connections to it,
 /// as to any closed port.
-pub type Ingress = OrdMap<Port, Arc<Published>>;
+pub type Ingress = OrdMap<ListenPort, Arc<Published>>;
 
 /// The published ports in a view. Tasks keep their numbers from `before` as far as possible.
 pub fn ingress(view: &NetworkView, backends: &Backends, before: &Ingress) -> Ingress {
@@ -54,10 +71,13 @@ pub fn ingress(view: &NetworkView, backends: &Backends, before: &Ingress) -> Ing
 }
 
 /// The ports that a service publishes, with or without tasks.
-pub fn ports(view: &NetworkView, service: ServiceId) -> impl Iterator<Item = (Port, u16)> {
+pub fn ports(view: &NetworkView, service: ServiceId) -> impl Iterator<Item = (ListenPort, u16)> {
     let ports = view.services.get(&service).into_iter().flat_map(|service| &service.ports);
     let ports = ports.filter(|port| port.mode == PublishMode::Ingress);
-    ports.filter_map(|port| Some(((port.protocol, port.published?, port.address), port.target)))
+    ports.filter_map(|port| {
+        let published = ListenPort { protocol: port.protocol, number: port.published?, address: port.address };
+        Some((published, port.target))
+    })
 }
 
 fn published(
@@ -65,7 +85,7 @@ fn published(
     backends: &Backends,
     service: ServiceId,
     before: &Ingress,
-) -> Vec<(Port, Arc<Published>)> {
+) -> Vec<(ListenPort, Arc<Published>)> {
     let mut ports = ports(view, service).peekable();
     if ports.peek().is_none() {
         return Vec::new();
@@ -80,7 +100,7 @@ fn published(
     let own: Vec<_> = serving().filter_map(|task| Some((address(task.mesh)?, has_ipv6(task)))).collect();
     let name = &view.services[&service].name;
     let namespace = view.namespaces.get(namespace_of(name));
-    let of_frontend = |(protocol, number, _): Port| {
+    let of_frontend = |ListenPort { protocol, number, .. }| {
         let is_it = |frontend: &Frontend| {
             (&frontend.owner, frontend.protocol, &frontend.listener) == (name, protocol, &Listener::Port(number))
         };
@@ -108,7 +128,7 @@ fn published(
 }
 
 /// Changed published ports, before and after.
-pub type Changed = BTreeMap<Port, (Option<Arc<Published>>, Option<Arc<Published>>)>;
+pub type Changed = BTreeMap<ListenPort, (Option<Arc<Published>>, Option<Arc<Published>>)>;
 
 /// Updates `ingress` for the services in `change`, from the view `before` to `after`. `backends` must match `after`.
 /// Returns the differences.
@@ -149,7 +169,9 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
     {
         let mut ports = Set::map(service.clone(), MapTo::Verdict);
         let mut tasks = Set::map([service, vec![Field::Index]].concat(), MapTo::Fields(vec![ip.field(), Field::Port]));
-        for (port, published) in ingress.iter().filter(|(port, _)| port.2.is_some() == is_bound && is_of(ip, **port)) {
+        for (port, published) in
+            ingress.iter().filter(|(port, _)| port.address.is_some() == is_bound && is_of(ip, **port))
+        {
             if published.tasks.is_empty() {
                 ports.put(key(*port), Value::Verdict(Verdict::Accept));
             }
@@ -169,8 +191,8 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
 pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
     let mut patch = TablePatch::new(ip.family(), name);
     for (port, (before, after)) in changed.iter().filter(|(port, _)| is_of(ip, **port)) {
-        let MapNames { ports, tasks } = maps(port.2.is_some());
-        let chain = after.as_deref().and_then(|published| chain(ip, port.2.is_some(), published));
+        let MapNames { ports, tasks } = maps(port.address.is_some());
+        let chain = after.as_deref().and_then(|published| chain(ip, port.address.is_some(), published));
         let goto = chain.as_ref().map(|(name, _)| Value::Verdict(Verdict::Goto(name.clone())));
         patch.element(ports, key(*port), goto);
         if let Some((name, rules)) = chain {
@@ -198,18 +220,19 @@ fn maps(is_bound: bool) -> MapNames {
     if is_bound { MapNames { ports: BOUND_PORTS, tasks: BOUND_TASKS } } else { MapNames { ports: PORTS, tasks: TASKS } }
 }
 
-fn is_of(ip: Ip, (_, _, address): Port) -> bool {
-    address.is_none_or(|address| Ip::of(address) == ip)
+fn is_of(ip: Ip, port: ListenPort) -> bool {
+    port.address.is_none_or(|address| Ip::of(address) == ip)
 }
 
-fn key((protocol, port, address): Port) -> Vec<u8> {
-    match address {
-        Some(address) => concat(&[&[protocol_number(protocol)], &octets(address), &port.to_be_bytes()]),
-        None => service_key(protocol_number(protocol), port),
+fn key(port: ListenPort) -> Vec<u8> {
+    let protocol = protocol_number(port.protocol);
+    match port.address {
+        Some(address) => concat(&[&[protocol], &octets(address), &port.number.to_be_bytes()]),
+        None => service_key(protocol, port.number),
     }
 }
 
-fn task_key(port: Port, index: u32) -> Vec<u8> {
+fn task_key(port: ListenPort, index: u32) -> Vec<u8> {
     concat(&[&key(port), &index.to_ne_bytes()])
 }
 

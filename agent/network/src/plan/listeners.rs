@@ -7,23 +7,23 @@ use std::sync::Arc;
 
 use skep_proto::model::service::{Protocol, addresses_overlap};
 
-use super::ingress::{Ingress, Port, Published};
+use super::ingress::{Ingress, ListenPort, Published};
 
 /// Linux's default range for sockets that ask for no port (`ip_local_port_range`).
 const EPHEMERAL: RangeInclusive<u16> = 32768..=60999;
 
 #[derive(Debug, Default)]
 pub struct Listeners {
-    open: BTreeSet<Port>,
+    open: BTreeSet<ListenPort>,
     /// Those that the last regular check found; `None` before the first.
-    checked: Option<BTreeSet<Port>>,
+    checked: Option<BTreeSet<ListenPort>>,
     /// Those that the check before found too.
-    lasting: BTreeSet<Port>,
+    lasting: BTreeSet<ListenPort>,
 }
 
 impl Listeners {
     /// Records the sockets that are open now. Only regular checks tell how long they last.
-    pub fn observe(&mut self, open: BTreeSet<Port>, is_regular: bool) {
+    pub fn observe(&mut self, open: BTreeSet<ListenPort>, is_regular: bool) {
         if is_regular || self.checked.is_none() {
             self.lasting = &open & self.checked.as_ref().unwrap_or(&open);
             self.checked = Some(open.clone());
@@ -32,32 +32,34 @@ impl Listeners {
     }
 
     /// Those whose clients the published ports would take.
-    pub fn contested(&self, published: impl Iterator<Item = Port>) -> BTreeSet<Port> {
+    pub fn contested(&self, published: impl Iterator<Item = ListenPort>) -> BTreeSet<ListenPort> {
         // The socket of a UDP client looks like a server's, but is soon closed.
-        let is_server =
-            |own: &Port| own.0 == Protocol::Tcp || !EPHEMERAL.contains(&own.1) || self.lasting.contains(own);
+        let is_server = |own: &ListenPort| {
+            own.protocol == Protocol::Tcp || !EPHEMERAL.contains(&own.number) || self.lasting.contains(own)
+        };
         published.flat_map(|port| overlapping(&self.open, port)).filter(is_server).collect()
     }
 
     /// Those worth an entry in the managers' log: they last, and have a number that was not drawn at random.
-    pub fn stable(&self) -> impl Iterator<Item = Port> {
-        self.lasting.iter().copied().filter(|port| !EPHEMERAL.contains(&port.1))
+    pub fn stable(&self) -> impl Iterator<Item = ListenPort> {
+        self.lasting.iter().copied().filter(|port| !EPHEMERAL.contains(&port.number))
     }
 }
 
-pub fn overlapping(listeners: &BTreeSet<Port>, (protocol, number, address): Port) -> impl Iterator<Item = Port> {
-    let same = listeners.range((protocol, number, None)..).take_while(move |own| (own.0, own.1) == (protocol, number));
-    same.copied().filter(move |own| addresses_overlap(own.2, address))
+pub fn overlapping(listeners: &BTreeSet<ListenPort>, port: ListenPort) -> impl Iterator<Item = ListenPort> {
+    let from = listeners.range(ListenPort::on_all_addresses(port.protocol, port.number)..);
+    let same = from.take_while(move |own| own.protocol == port.protocol && own.number == port.number);
+    same.copied().filter(move |own| addresses_overlap(own.address, port.address))
 }
 
 /// The published ports without the addresses on which programs listen.
-pub fn spare(mut ingress: Ingress, listeners: &BTreeSet<Port>) -> Ingress {
+pub fn spare(mut ingress: Ingress, listeners: &BTreeSet<ListenPort>) -> Ingress {
     for port in ingress.keys().copied().collect::<Vec<_>>() {
         let own: Vec<_> = overlapping(listeners, port).collect();
-        if own.iter().any(|own| own.2.is_none() || *own == port) {
+        if own.iter().any(|own| own.address.is_none() || *own == port) {
             ingress.remove(&port);
         } else {
-            let nobody = || Arc::new(Published { target: port.1, tasks: Vec::new(), twins: Vec::new() });
+            let nobody = || Arc::new(Published { target: port.number, tasks: Vec::new(), twins: Vec::new() });
             ingress.extend(own.into_iter().map(|own| (own, nobody())));
         }
     }
@@ -68,8 +70,8 @@ pub fn spare(mut ingress: Ingress, listeners: &BTreeSet<Port>) -> Ingress {
 mod tests {
     use super::*;
 
-    fn tcp(number: u16, address: &str) -> Port {
-        (Protocol::Tcp, number, address.parse().ok())
+    fn tcp(number: u16, address: &str) -> ListenPort {
+        ListenPort { protocol: Protocol::Tcp, number, address: address.parse().ok() }
     }
 
     #[test]
@@ -88,8 +90,8 @@ mod tests {
     fn a_server_is_spared_at_once_and_reported_when_it_lasts() {
         let mut listeners = Listeners::default();
         let ssh = tcp(22, "");
-        let drawn = (Protocol::Udp, 50_000, None);
-        let mut check = |open: &[Port]| {
+        let drawn = ListenPort::on_all_addresses(Protocol::Udp, 50_000);
+        let mut check = |open: &[ListenPort]| {
             listeners.observe(open.iter().copied().collect(), true);
             (
                 listeners.contested([ssh, drawn].into_iter()).into_iter().collect::<Vec<_>>(),

@@ -68,9 +68,8 @@ pub struct NodeFacts {
     pub ports: Vec<(String, Sender)>,
     /// Addresses of this node's sandboxes on their task links.
     pub tasks: BTreeSet<Ipv4Addr>,
-    /// Ports published on this node only: protocol, node address (`None` for all) and port, with the target's addresses
-    /// and port.
-    pub host_ports: BTreeMap<(Protocol, Option<IpAddr>, u16), (PublishedTarget, u16)>,
+    /// Ports published on this node only, with the target's addresses and port.
+    pub host_ports: BTreeMap<HostBinding, (PublishedTarget, u16)>,
     /// Ports published on every node.
     pub ingress: Ingress,
 }
@@ -86,6 +85,15 @@ impl NodeFacts {
 pub struct SandboxFacts {
     pub ports: Vec<(String, Sender)>,
     pub task: Option<Ipv4Addr>,
+}
+
+/// Where a port that is published on this node only accepts connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostBinding {
+    pub protocol: Protocol,
+    /// An address of the node; `None` for all.
+    pub bind: Option<IpAddr>,
+    pub port: u16,
 }
 
 /// The addresses of a sandbox to which published ports are translated.
@@ -384,7 +392,7 @@ fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
     let to = || MapTo::Fields(vec![ip.field(), Field::Port]);
     let mut ports = Set::map([Field::Protocol, Field::Port], to());
     let mut bound = Set::map([Field::Protocol, ip.field(), Field::Port], to());
-    for ((protocol, bind, port), (address, target)) in &facts.host_ports {
+    for (HostBinding { protocol, bind, port }, (address, target)) in &facts.host_ports {
         let Some(address) = address.of(ip) else { continue };
         let number = protocol_number(*protocol);
         let value = Value::Bytes(address_and_port(address, *target));

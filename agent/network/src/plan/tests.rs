@@ -8,7 +8,7 @@ use skep_proto::model::view::{EndpointAddress, EndpointView, NetworkView, Overla
 use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
 
 use super::change::{Backends, ViewChange};
-use super::ingress::{self, Ingress, Published};
+use super::ingress::{self, Ingress, ListenPort, Published};
 use super::names::{LocalName, Sources, ZoneIndex};
 use super::released_addresses::{self, TaskAddresses};
 use super::vip::{VipBackends, Vips};
@@ -170,9 +170,12 @@ fn the_mesh_forwards_ports_in_ingress_mode_to_serving_tasks() {
     let port = |tasks: Vec<Ipv4Addr>| Arc::new(Published { target: 80, twins: tasks.clone(), tasks });
     let published = |view: &NetworkView| ingress::ingress(view, &Backends::of(view), &Ingress::new());
     let both = vec![ip("100.64.64.1"), ip("100.64.64.2")];
-    assert_eq!(published(&view), Ingress::unit((Protocol::Tcp, 8080, None), port(both)));
+    assert_eq!(published(&view), Ingress::unit(ListenPort::on_all_addresses(Protocol::Tcp, 8080), port(both)));
     drain(&mut view, 1);
-    assert_eq!(published(&view), Ingress::unit((Protocol::Tcp, 8080, None), port(vec![ip("100.64.64.2")])));
+    assert_eq!(
+        published(&view),
+        Ingress::unit(ListenPort::on_all_addresses(Protocol::Tcp, 8080), port(vec![ip("100.64.64.2")]))
+    );
     drain(&mut view, 2);
     assert_eq!(published(&view), Ingress::new());
 }

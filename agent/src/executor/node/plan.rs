@@ -11,6 +11,7 @@ use skep_proto::model::kube::details::{Folder, PodDetails};
 use skep_proto::model::kube::guest::EphemeralContainer;
 use skep_proto::model::pod::Role;
 use skep_proto::model::service::{PortConfig, PublishMode};
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::{NetworkAttachment, Resources};
 use skep_proto::model::{ContainerSpec, NetworkId, NodeDescription, NodeId};
 use skep_proto::template::task::TaskContext;
@@ -225,7 +226,7 @@ pub fn container_config(
             ..isolation(unit, &spec, index)
         },
         stdin_once: PodDetails::of(&spec).is_some_and(|pod| pod.stdin_once) || unit.is_interactive(),
-        attach: (false, false, false),
+        attach: AttachedStreams::default(),
         log: unit.spec.task.log_driver.clone(),
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),
         origin: Some(Box::new(super::history::origin(unit, node, index))),

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize, Serializer};
 use skep_observe::overview::Overview;
 use skep_operations::logs::ServiceLogItem;
 use skep_proto::model::engine::{LogQuery, OutputStream};
@@ -44,8 +44,20 @@ struct Origin {
     node: String,
 }
 
-/// Milliseconds since 1970, slot, node, whether it is of standard error, text.
-type Line = (u64, String, String, bool, String);
+struct ShownLine {
+    /// Milliseconds since 1970.
+    at: u64,
+    origin: Origin,
+    is_stderr: bool,
+    text: String,
+}
+
+/// The page's script reads an array.
+impl Serialize for ShownLine {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.at, &self.origin.slot, &self.origin.node, &self.is_stderr, &self.text).serialize(serializer)
+    }
+}
 
 pub async fn follow(
     State(app): State<App>,
@@ -75,7 +87,7 @@ pub async fn follow(
     let mut names = Names { app, origins: origins(&snapshot.overview) };
     let messages = items.ready_chunks(BATCH).map(move |items| {
         let _permit = &permit;
-        let lines: Vec<Line> =
+        let lines: Vec<ShownLine> =
             items.into_iter().filter_map(|item| line(item, &mut names)).filter(|line| matches(line, &wanted)).collect();
         // A comment where nothing matched, so that the connection is not silent for long.
         let json = serde_json::to_string(&lines).unwrap_or_default();
@@ -85,20 +97,22 @@ pub async fn follow(
     events(Body::from_stream(messages))
 }
 
-fn matches(line: &Line, wanted: &str) -> bool {
-    let (.., text) = line;
-    wanted.is_empty() || text.to_lowercase().contains(wanted)
+fn matches(line: &ShownLine, wanted: &str) -> bool {
+    wanted.is_empty() || line.text.to_lowercase().contains(wanted)
 }
 
-fn line(item: ServiceLogItem, names: &mut Names) -> Option<Line> {
+fn line(item: ServiceLogItem, names: &mut Names) -> Option<ShownLine> {
     match item {
         ServiceLogItem::Line(line, origin) => {
-            let Origin { slot, node } = names.of(&origin);
+            let origin = names.of(&origin);
             let text = String::from_utf8_lossy(&line.bytes);
             let text: String = text.trim_end_matches(['\r', '\n']).chars().take(LINE).collect();
-            Some((line.at_nanos / 1_000_000, slot, node, line.stream == OutputStream::Stderr, text))
+            let is_stderr = line.stream == OutputStream::Stderr;
+            Some(ShownLine { at: line.at_nanos / 1_000_000, origin, is_stderr, text })
         }
-        ServiceLogItem::Missing(warning) => Some((0, String::new(), String::new(), true, warning)),
+        ServiceLogItem::Missing(warning) => {
+            Some(ShownLine { at: 0, origin: Origin::default(), is_stderr: true, text: warning })
+        }
     }
 }
 

@@ -67,7 +67,7 @@ pub async fn show(
     let past = gather(backend, name, window, app.observer.audience()).await;
     // A stack that was removed still has its past.
     let is_known = created.is_some()
-        || snapshot.overview.follows.iter().any(|(stack, ..)| *stack == past.stack)
+        || snapshot.overview.follows.iter().any(|followed| followed.stack == past.stack)
         || past.window.choice.hours.is_some()
         || snapshot.overview.previews.contains(&past.stack)
         || snapshot.overview.exposures.iter().any(|one| one.stack == past.stack && one.points.job.is_some())

@@ -8,6 +8,7 @@ use skep_proto::model::ContainerId;
 use skep_proto::model::container::{ContainerSpec, DnsConfig, Driver, HOST_GATEWAY};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkLink, NetworkMode};
 use skep_proto::model::isolation::Isolation;
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::{Limits, Resources};
 
 use super::container_spec::{CONTAINER_WORDS, read_healthcheck, read_ulimit};
@@ -155,7 +156,7 @@ pub fn read(id: ContainerId, name: &str, request: json::ContainerCreate) -> Resu
         privileged,
         isolation,
         stdin_once,
-        attach: (attach_stdin, attach_stdout, attach_stderr),
+        attach: AttachedStreams { stdin: attach_stdin, stdout: attach_stdout, stderr: attach_stderr },
         log: (!driver.is_empty() || !options.is_empty()).then_some(Driver { name: driver, options }),
         task: None,
         origin: None,

@@ -225,15 +225,14 @@ fn config(container: &Container) -> json::Config {
     let process = &container.process;
     let spec = &config.spec;
     let given = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
-    let (stdin, stdout, stderr) = config.attach;
     json::Config {
         // The node's is not the client's setting, and a copy of the container could not be created with it.
         hostname: if config.isolation.host_uts { String::new() } else { process.hostname.clone() },
         domainname: config.isolation.domainname.clone(),
         user: process.user.clone(),
-        attach_stdin: stdin,
-        attach_stdout: stdout,
-        attach_stderr: stderr,
+        attach_stdin: config.attach.stdin,
+        attach_stdout: config.attach.stdout,
+        attach_stderr: config.attach.stderr,
         exposed_ports: container
             .exposed
             .iter()

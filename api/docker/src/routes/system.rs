@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, PRAGMA};
 use http::{HeaderValue, Method};
-use skep_backend::engine::EngineInfo;
+use skep_backend::engine::{ContainerCounts, EngineInfo};
 use skep_control::{LocalState, SwarmStatus};
 use skep_docker_json::spec::cluster;
 use skep_docker_json::time::rfc3339;
@@ -104,7 +104,7 @@ async fn info(State(app): State<App>, version: ApiVersion) -> Result<axum::Json<
 }
 
 fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json::SystemInfo {
-    let (running, paused, stopped) = info.containers;
+    let ContainerCounts { running, paused, stopped } = info.containers;
     json::SystemInfo {
         id: info.id,
         containers: running + paused + stopped,

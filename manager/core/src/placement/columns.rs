@@ -11,14 +11,13 @@ use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::placement::Toleration;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::node::Allowance;
-use skep_proto::model::service::Protocol;
 use skep_proto::model::status::{FilterCount, MissingDriver, Reason, Rejections};
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 
 use super::filter::{Filter, allowances, plugins, runs_platform};
 use super::rank;
-use crate::store::{NodeRef, Reference, SharedSpec, State, Table};
+use crate::store::{HostPortKey, NodeRef, Reference, SharedSpec, State, Table};
 
 /// The maximum number of cached classes of specs. Beyond it, all classes are dropped, and rebuilt when they are needed.
 const MAX_CLASSES: usize = 4096;
@@ -301,7 +300,7 @@ pub(crate) struct Columns {
     /// Generic resources used by this plan, by node and kind.
     generic: BTreeMap<(u32, String), u64>,
     /// Host-mode ports used by this plan.
-    ports: BTreeSet<(u32, Protocol, u16)>,
+    ports: BTreeSet<HostPortKey>,
     /// A task whose host-mode ports count as free.
     leaving: Option<u32>,
     /// Generic resources that this task releases, by node and kind.
@@ -429,7 +428,7 @@ impl Columns {
     fn has_ports(&self, state: &State, handle: u32, spec: &SharedSpec) -> bool {
         let reference = || state.nodes().at(handle).and_then(|n| state.nodes().reference(n.id));
         spec.host_ports.iter().all(|(protocol, port)| {
-            !self.ports.contains(&(handle, *protocol, *port))
+            !self.ports.contains(&HostPortKey { node: handle, protocol: *protocol, port: *port })
                 && reference().is_none_or(|r| {
                     state.host_port_holder(r, *protocol, *port).is_none_or(|holder| Some(holder) == self.leaving)
                 })
@@ -444,7 +443,9 @@ impl Columns {
         for (kind, amount) in spec.generic() {
             *self.generic.entry((handle, kind.clone())).or_default() += amount;
         }
-        self.ports.extend(spec.host_ports.iter().map(|(protocol, port)| (handle, *protocol, *port)));
+        for &(protocol, port) in &spec.host_ports {
+            self.ports.insert(HostPortKey { node: handle, protocol, port });
+        }
     }
 }
 

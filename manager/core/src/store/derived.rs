@@ -7,11 +7,11 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use imbl::{OrdMap, OrdSet};
-use skep_proto::model::service::Protocol;
 use skep_proto::model::{Network, NetworkId, Node, TaskState};
 
 use super::addresses::Addresses;
 use super::claims::Claims;
+use super::index_keys::{HostPortKey, MeshPortKey, RouteKey, SlotTaskKey, UnplacedAgeKey, UnplacedKey};
 use super::refs::{NetworkRef, Reference};
 use super::row::{TaskExtra, TaskRow};
 use super::spec::SharedSpec;
@@ -47,16 +47,15 @@ pub struct ServiceCount {
 pub(super) struct Derived {
     /// (top bits of the id, task). A prefix of an id is a range; the rows show which of its tasks match.
     pub ids: OrdSet<(u32, u32)>,
-    /// (service, slot key, task).
-    pub by_service: OrdSet<(u32, u32, u32)>,
+    pub by_service: OrdSet<SlotTaskKey>,
     /// (node, task).
     pub by_node: OrdSet<(u32, u32)>,
     /// Wanted tasks in the state new: for the allocator.
     pub unallocated: OrdSet<u32>,
-    /// Wanted tasks in the state pending, by (service, spec version, task): for the scheduler.
-    pub unplaced: OrdSet<(u32, u64, u32)>,
-    /// The same tasks by (index of their creation, service, spec version, task).
-    pub unplaced_by_age: OrdSet<(u64, u32, u64, u32)>,
+    /// Wanted tasks in the state pending: for the scheduler.
+    pub unplaced: OrdSet<UnplacedKey>,
+    /// The same tasks, the oldest first.
+    pub unplaced_by_age: OrdSet<UnplacedAgeKey>,
     /// Dead tasks that can be deleted: for the reaper.
     pub removable: OrdSet<u32>,
     /// (time, task) of tasks whose desired state becomes running at that time.
@@ -65,15 +64,15 @@ pub(super) struct Derived {
     pub loads: OrdMap<u32, NodeLoad>,
     /// Reserved generic resources, by (node, kind).
     pub generic: OrdMap<(u32, String), u64>,
-    /// Used host-mode ports, by (node, protocol, port), with the task.
-    pub host_ports: OrdMap<(u32, Protocol, u16), u32>,
+    /// Used host-mode ports, with the task.
+    pub host_ports: OrdMap<HostPortKey, u32>,
     /// By service.
     pub counts: OrdMap<u32, ServiceCount>,
     /// Addresses in use by tasks and services.
     pub addresses: Addresses,
     /// Ports of the routing mesh, with the service.
-    pub ingress_ports: OrdMap<(Protocol, u16, Option<IpAddr>), u32>,
-    pub routes: imbl::OrdMap<super::routes::RouteKey, std::sync::Arc<skep_proto::model::route::Route>>,
+    pub ingress_ports: OrdMap<MeshPortKey, u32>,
+    pub routes: imbl::OrdMap<RouteKey, std::sync::Arc<skep_proto::model::route::Route>>,
     /// Networks by VXLAN identifier.
     pub vnis: OrdMap<u32, NetworkId>,
     pub claims: Claims,
@@ -193,7 +192,9 @@ impl Derived {
     fn row(&mut self, handle: u32, old: Option<&TaskRow>, new: Option<&TaskRow>, spec: Option<&SharedSpec>) {
         let id = |row: &TaskRow| (top_bits(row.id.0), handle);
         move_key(&mut self.ids, old.map(id), new.map(id));
-        let service = |row: &TaskRow| row.service.map(|s| (s.handle(), row.slot_key(), handle));
+        let service = |row: &TaskRow| {
+            row.service.map(|s| SlotTaskKey { service: s.handle(), slot: row.slot_key(), task: handle })
+        };
         move_key(&mut self.by_service, old.and_then(service), new.and_then(service));
         let node = |row: &TaskRow| row.node.map(|n| (n.handle(), handle));
         move_key(&mut self.by_node, old.and_then(node), new.and_then(node));
@@ -201,10 +202,16 @@ impl Derived {
         move_key(&mut self.unallocated, old.and_then(unallocated), new.and_then(unallocated));
         let unplaced = |row: &TaskRow| {
             let waits = row.state == TaskState::Pending && row.is_live();
-            if waits { row.service.map(|s| (s.handle(), row.spec_version, handle)) } else { None }
+            if !waits {
+                return None;
+            }
+            Some(UnplacedKey { service: row.service?.handle(), spec_version: row.spec_version, task: handle })
         };
         move_key(&mut self.unplaced, old.and_then(unplaced), new.and_then(unplaced));
-        let by_age = |row: &TaskRow| unplaced(row).map(|(s, version, _)| (row.created_index, s, version, handle));
+        let by_age = |row: &TaskRow| {
+            let UnplacedKey { service, spec_version, task } = unplaced(row)?;
+            Some(UnplacedAgeKey { created_index: row.created_index, service, spec_version, task })
+        };
         move_key(&mut self.unplaced_by_age, old.and_then(by_age), new.and_then(by_age));
         // The attachment of a plain container has no history.
         let is_removable = |row: &TaskRow| (row.desired == TaskState::Remove || row.service.is_none()) && row.is_dead();
@@ -257,8 +264,8 @@ impl Derived {
             let used = self.generic.entry((node, kind.clone())).or_default();
             *used = used.saturating_add(*amount);
         }
-        for (protocol, port) in &spec.host_ports {
-            self.host_ports.insert((node, *protocol, *port), handle);
+        for &(protocol, port) in &spec.host_ports {
+            self.host_ports.insert(HostPortKey { node, protocol, port }, handle);
         }
     }
 
@@ -282,8 +289,8 @@ impl Derived {
                 self.generic.insert(key, left);
             }
         }
-        for (protocol, port) in &spec.host_ports {
-            let key = (node, *protocol, *port);
+        for &(protocol, port) in &spec.host_ports {
+            let key = HostPortKey { node, protocol, port };
             if self.host_ports.get(&key) == Some(&handle) {
                 self.host_ports.remove(&key);
             }

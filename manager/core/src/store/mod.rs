@@ -21,6 +21,7 @@ mod derived;
 mod digest;
 mod document_log;
 mod entry;
+mod index_keys;
 mod node_index;
 mod pods;
 mod put;
@@ -46,12 +47,13 @@ pub use entry::{
     Change, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, NodeReason, Outcome,
     Refusal,
 };
+pub(crate) use index_keys::HostPortKey;
 pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};
 pub use routes::gateway_conflict;
 pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
 pub use skep_proto::model::service::host_ports;
 pub use spec::SharedSpec;
-pub use state::{ContainerAttachment, ExplainedSpec, State, TasksRevision};
+pub use state::{ContainerAttachment, DueTask, ExplainedSpec, State, TasksRevision};
 pub use status::{Code, Codes, Explanation};
 pub use table::{Matching, Object, RawId, Table};
 pub use touched::{Changes, Ring, Touched, TouchedAuthor, TouchedObject, TouchedTask};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::kube::order::Pace;
-use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns, host_ports};
+use skep_proto::model::service::{PortConfig, PublishMode, ScheduledRuns, host_ports};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
     ServiceMode, Timestamp, Version, schedule,
@@ -16,6 +16,7 @@ use skep_proto::model::{pre_deploy, route};
 use super::apply::Context;
 use super::digest::{self, Domain};
 use super::entry::{INGRESS, Kind, Refusal};
+use super::index_keys::MeshPortKey;
 use super::refs::{NetworkRef, Reference};
 use super::spec::SharedSpec;
 use super::state::State;
@@ -74,11 +75,11 @@ fn outgoing<T: Object>(table: &Table<T>, id: u128, if_version: u64) -> Result<()
 }
 
 /// Numbers of the ports that a service has or requests in the routing mesh.
-pub(super) fn mesh_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, Option<std::net::IpAddr>)> + '_ {
+pub(super) fn mesh_ports(service: &Service) -> impl Iterator<Item = MeshPortKey> + '_ {
     let asked = service.spec.endpoint.iter().flat_map(|e| &e.ports);
     let all = service.endpoint.ports.iter().chain(asked);
     let holds = move |p: &&PortConfig| !service.pending_delete && p.mode == PublishMode::Ingress;
-    all.filter(holds).filter_map(|p| Some((p.protocol, p.published?, p.address)))
+    all.filter(holds).filter_map(|p| Some(MeshPortKey { protocol: p.protocol, port: p.published?, address: p.address }))
 }
 
 /// Whether a service publishes ports in the routing mesh, allocated or not.
@@ -326,7 +327,7 @@ impl State {
             id: by.id.0,
             ingress,
         };
-        for (protocol, port, address) in mesh_ports(service) {
+        for MeshPortKey { protocol, port, address } in mesh_ports(service) {
             if let Some(by) = self.ingress_port_holders(protocol, port, address).find(|by| by.id != service.id) {
                 return Err(in_use(port, by, true));
             }

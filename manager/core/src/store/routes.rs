@@ -11,11 +11,9 @@ use skep_proto::model::service::Protocol;
 use skep_proto::model::{Document, Service};
 
 use super::derived::Derived;
+use super::index_keys::RouteKey;
 use super::put::mesh_ports;
 use super::{Refusal, State, host_ports};
-
-/// Host and address of a route, and the handle of its service.
-pub(super) type RouteKey = (String, String, u32);
 
 impl Derived {
     pub(super) fn add_routes(&mut self, service: &Service, handle: u32) {
@@ -30,7 +28,7 @@ impl Derived {
 }
 
 fn key(route: &Route, handle: u32) -> RouteKey {
-    (route.host.clone(), route.address(), handle)
+    RouteKey { host: route.host.clone(), address: route.address(), service: handle }
 }
 
 impl State {
@@ -61,24 +59,24 @@ impl State {
     pub fn route_owners(&self, route: &Route) -> Vec<&Service> {
         let all = self.derived.routes.range(key(route, 0)..=key(route, u32::MAX));
         let rivals = all.filter(|(_, theirs)| route.group.is_empty() || theirs.group != route.group);
-        rivals.filter_map(|((.., handle), _)| Some(&**self.services.at(*handle)?)).collect()
+        rivals.filter_map(|(key, _)| Some(&**self.services.at(key.service)?)).collect()
     }
 
     /// The hosts of all routes. A host appears once for each of its routes.
     pub fn routed_hosts(&self) -> impl Iterator<Item = &str> {
-        self.derived.routes.keys().map(|(host, ..)| host.as_str())
+        self.derived.routes.keys().map(|key| key.host.as_str())
     }
 
     /// The routes of all services.
     pub fn routes(&self) -> impl Iterator<Item = (&Route, &Arc<Service>)> {
-        self.derived.routes.iter().filter_map(|((.., handle), route)| Some((&**route, self.services.at(*handle)?)))
+        self.derived.routes.iter().filter_map(|(key, route)| Some((&**route, self.services.at(key.service)?)))
     }
 
     /// The routes of a host, and their services.
     pub fn routes_of(&self, host: &str) -> Vec<(&Route, &Arc<Service>)> {
-        let own =
-            self.derived.routes.range((host.to_owned(), String::new(), 0)..).take_while(|((of, ..), _)| of == host);
-        own.filter_map(|((.., handle), route)| Some((&**route, self.services.at(*handle)?))).collect()
+        let first = RouteKey { host: host.to_owned(), address: String::new(), service: 0 };
+        let own = self.derived.routes.range(first..).take_while(|(key, _)| key.host == host);
+        own.filter_map(|(key, route)| Some((&**route, self.services.at(key.service)?))).collect()
     }
 
     pub(super) fn check_routes(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
@@ -93,7 +91,7 @@ impl State {
         // Only new routes and ports are checked, so that a service that is already stored stays valid.
         let has_news = !routes.is_empty() || old.is_none_or(|old| old.spec.endpoint != service.spec.endpoint);
         let is_own = |handle: u32| self.services.at(handle).is_some_and(|own| own.id == service.id);
-        let will_run = service.spec.has_routes() || self.derived.routes.keys().any(|(.., handle)| !is_own(*handle));
+        let will_run = service.spec.has_routes() || self.derived.routes.keys().any(|key| !is_own(key.service));
         if has_news && will_run { check_ports(&self.gateway(), others.chain([service])) } else { Ok(()) }
     }
 
@@ -135,9 +133,7 @@ fn check_ports<'a>(settings: &GatewaySettings, services: impl Iterator<Item = &'
         let is_taken = |(protocol, port): &(Protocol, u16)| {
             *protocol == Protocol::Tcp && [settings.http_port, settings.https_port].contains(port)
         };
-        if let Some((_, port)) =
-            mesh_ports(service).map(|(protocol, port, _)| (protocol, port)).chain(on_host).find(is_taken)
-        {
+        if let Some((_, port)) = mesh_ports(service).map(|key| (key.protocol, key.port)).chain(on_host).find(is_taken) {
             return Err(Refusal::Invalid { reason: gateway_conflict(&service.spec.annotations.name, port) });
         }
     }

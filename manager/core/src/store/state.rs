@@ -22,6 +22,7 @@ use super::claims::Claims;
 use super::derived::{Derived, NodeLoad, ServiceCount, top_bits};
 use super::document_log::{DocumentChange, DocumentLog};
 use super::entry::Outcome;
+use super::index_keys::{HostPortKey, MeshPortKey, SlotTaskKey, UnplacedAgeKey, UnplacedKey};
 use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
 use super::row::{Attached, TaskExtra, TaskRow};
 use super::rows::Rows;
@@ -82,6 +83,14 @@ pub struct State {
 pub(super) struct AnsweredRequest {
     pub at_ms: u64,
     pub outcome: Outcome,
+}
+
+/// A task whose desired state becomes running at a time.
+#[derive(Debug, Clone, Copy)]
+pub struct DueTask<'a> {
+    pub at: Timestamp,
+    pub handle: u32,
+    pub row: &'a TaskRow,
 }
 
 /// The attachment of a plain container, with the row that stands for it.
@@ -297,16 +306,16 @@ impl State {
 
     /// All rows of a service, dead ones included, by slot and then by handle.
     pub fn rows_of_service(&self, service: ServiceRef) -> impl Iterator<Item = (u32, &TaskRow)> + '_ {
-        let s = service.handle();
-        let found = self.derived.by_service.range((s, 0, 0)..=(s, u32::MAX, u32::MAX));
-        found.filter_map(|(_, _, handle)| Some((*handle, self.rows.get(*handle)?)))
+        let first = SlotTaskKey { service: service.handle(), slot: 0, task: 0 };
+        let found = self.derived.by_service.range(first..=SlotTaskKey { slot: u32::MAX, task: u32::MAX, ..first });
+        found.filter_map(|key| Some((key.task, self.rows.get(key.task)?)))
     }
 
     /// Rows of one slot of a service, by handle. See [`TaskRow::slot_key`].
     pub fn rows_in_slot(&self, service: ServiceRef, place: u32) -> impl Iterator<Item = (u32, &TaskRow)> + '_ {
-        let s = service.handle();
-        let found = self.derived.by_service.range((s, place, 0)..=(s, place, u32::MAX));
-        found.filter_map(|(_, _, handle)| Some((*handle, self.rows.get(*handle)?)))
+        let first = SlotTaskKey { service: service.handle(), slot: place, task: 0 };
+        let found = self.derived.by_service.range(first..=SlotTaskKey { task: u32::MAX, ..first });
+        found.filter_map(|key| Some((key.task, self.rows.get(key.task)?)))
     }
 
     /// All rows on a node, dead ones included, by handle.
@@ -329,33 +338,33 @@ impl State {
 
     /// Tasks that wait for the scheduler, by service and spec version.
     pub fn unplaced(&self) -> impl Iterator<Item = (u32, &TaskRow)> + '_ {
-        self.derived.unplaced.iter().filter_map(|(_, _, h)| Some((*h, self.rows.get(*h)?)))
+        self.derived.unplaced.iter().filter_map(|key| Some((key.task, self.rows.get(key.task)?)))
     }
 
     /// Services and spec versions with tasks that wait for the scheduler, the oldest tasks first. A spec comes once for
     /// each entry of the log that created some of them.
     pub fn unplaced_specs(&self) -> impl Iterator<Item = (ServiceRef, u64)> + '_ {
         let all = &self.derived.unplaced_by_age;
-        let next = |&(index, service, version, _): &_| all.range((index, service, version, u32::MAX)..).next().copied();
+        let next = |key: &UnplacedAgeKey| all.range(UnplacedAgeKey { task: u32::MAX, ..*key }..).next().copied();
         std::iter::successors(all.get_min().copied(), next).filter_map(|key| self.spec_of_key(key))
     }
 
     /// Like [`Self::unplaced_specs`], but with the newest tasks first.
     pub fn newest_unplaced_specs(&self) -> impl Iterator<Item = (ServiceRef, u64)> + '_ {
         let all = &self.derived.unplaced_by_age;
-        let next = |&(index, service, version, _): &_| all.range(..(index, service, version, 0)).next_back().copied();
+        let next = |key: &UnplacedAgeKey| all.range(..UnplacedAgeKey { task: 0, ..*key }).next_back().copied();
         std::iter::successors(all.get_max().copied(), next).filter_map(|key| self.spec_of_key(key))
     }
 
-    fn spec_of_key(&self, (_, service, version, _): (u64, u32, u64, u32)) -> Option<(ServiceRef, u64)> {
-        Some((self.services.reference(self.services.at(service)?.id)?, version))
+    fn spec_of_key(&self, key: UnplacedAgeKey) -> Option<(ServiceRef, u64)> {
+        Some((self.services.reference(self.services.at(key.service)?.id)?, key.spec_version))
     }
 
     /// Tasks of one spec that wait for the scheduler, by handle.
     pub fn unplaced_of(&self, service: ServiceRef, version: u64) -> impl Iterator<Item = (u32, &TaskRow)> + '_ {
-        let s = service.handle();
-        let found = self.derived.unplaced.range((s, version, 0)..=(s, version, u32::MAX));
-        found.filter_map(|(_, _, h)| Some((*h, self.rows.get(*h)?)))
+        let first = UnplacedKey { service: service.handle(), spec_version: version, task: 0 };
+        let found = self.derived.unplaced.range(first..=UnplacedKey { task: u32::MAX, ..first });
+        found.filter_map(|key| Some((key.task, self.rows.get(key.task)?)))
     }
 
     /// Dead tasks that can be deleted.
@@ -364,8 +373,11 @@ impl State {
     }
 
     /// Tasks with a start time, the earliest first.
-    pub fn due(&self) -> impl Iterator<Item = (Timestamp, u32, &TaskRow)> + '_ {
-        self.derived.due.iter().filter_map(|(ms, h)| Some((Timestamp(*ms), *h, self.rows.get(*h)?)))
+    pub fn due(&self) -> impl Iterator<Item = DueTask<'_>> + '_ {
+        self.derived
+            .due
+            .iter()
+            .filter_map(|&(ms, handle)| Some(DueTask { at: Timestamp(ms), handle, row: self.rows.get(handle)? }))
     }
 
     /// Resources that tasks reserve on a node.
@@ -385,7 +397,7 @@ impl State {
 
     /// The task that publishes a port of a node in host mode.
     pub fn host_port_holder(&self, node: NodeRef, protocol: Protocol, port: u16) -> Option<u32> {
-        self.derived.host_ports.get(&(node.handle(), protocol, port)).copied()
+        self.derived.host_ports.get(&HostPortKey { node: node.handle(), protocol, port }).copied()
     }
 
     /// Numbers of tasks of a service.
@@ -411,11 +423,10 @@ impl State {
         port: u16,
         address: Option<IpAddr>,
     ) -> impl Iterator<Item = &Arc<Service>> {
-        let from = self.derived.ingress_ports.range((protocol, port, None)..);
-        let same =
-            from.take_while(move |((own_protocol, own_port, _), _)| (*own_protocol, *own_port) == (protocol, port));
+        let from = self.derived.ingress_ports.range(MeshPortKey { protocol, port, address: None }..);
+        let same = from.take_while(move |(key, _)| key.protocol == protocol && key.port == port);
         let overlapping =
-            same.filter(move |((_, _, own), _)| skep_proto::model::service::addresses_overlap(*own, address));
+            same.filter(move |(key, _)| skep_proto::model::service::addresses_overlap(key.address, address));
         overlapping.filter_map(|(_, service)| self.services.at(*service))
     }
 

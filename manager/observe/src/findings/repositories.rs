@@ -7,22 +7,26 @@ use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
-use skep_proto::model::follow::{Deployment, Follow};
+use skep_proto::model::follow::Deployment;
 
-use crate::overview::Overview;
+use crate::overview::{FollowedStack, Overview};
 
 /// A fault that outlasts this is no outage, but something like an expired token: somebody must be notified.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
 
-/// Each stack, the time of its document's last change, and the content.
-pub fn stored(state: &View) -> Vec<(String, Timestamp, Follow)> {
+pub fn stored(state: &View) -> Vec<FollowedStack> {
     let all = state.documents(&Kind::Follow.prefix());
-    all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.meta.updated_at, one.read().ok()?))).collect()
+    all.iter()
+        .filter_map(|one| {
+            let follow = one.read().ok()?;
+            Some(FollowedStack { stack: one.namespace().to_owned(), changed_at: one.meta.updated_at, follow })
+        })
+        .collect()
 }
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (stack, changed_at, follow) in &overview.follows {
+    for FollowedStack { stack, changed_at, follow } in &overview.follows {
         let since = follow.unreachable_since.unwrap_or(*changed_at);
         found.extend(follow.unreachable.iter().map(|why| Finding {
             outcome: while_trying(since, overview.now),
@@ -66,13 +70,13 @@ fn while_trying(since: Timestamp, now: Timestamp) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::follow::Cause;
+    use skep_proto::model::follow::{Cause, Follow};
 
     use super::*;
 
     fn finding(follow: Follow, after: Duration) -> Finding {
         let mut overview = Overview::default();
-        overview.follows = vec![("shop".to_owned(), Timestamp(0), follow)];
+        overview.follows = vec![FollowedStack { stack: "shop".to_owned(), changed_at: Timestamp(0), follow }];
         overview.now = Timestamp(0).after(after);
         find(&overview).remove(0)
     }

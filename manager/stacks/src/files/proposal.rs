@@ -42,8 +42,8 @@ impl Proposal {
     /// Asks for the content that the base lacks; with its bytes.
     pub fn upload(&self) -> (Need, u64) {
         let has = self.old.positions();
-        let missing = self.new.files().enumerate().filter(|(_, (.., digest))| !has.contains_key(digest));
-        let (positions, sizes): (Vec<usize>, Vec<u64>) = missing.map(|(at, (_, _, size, _))| (at, size)).unzip();
+        let missing = self.new.files().enumerate().filter(|(_, file)| !has.contains_key(&file.digest));
+        let (positions, sizes): (Vec<usize>, Vec<u64>) = missing.map(|(at, file)| (at, file.size)).unzip();
         (Need::Upload { base: self.base.clone(), positions, changes: self.changes.clone() }, sizes.iter().sum())
     }
 
@@ -73,9 +73,9 @@ impl Proposal {
         let lost = self
             .old
             .beside(&self.new)
-            .filter(|(_, old, new)| is_loss(*old, *new) && !(keeps_untracked && new.is_none()));
+            .filter(|pair| is_loss(pair.old, pair.new) && !(keeps_untracked && pair.new.is_none()));
         let mut sample = Sample::default();
-        lost.for_each(|(path, ..)| sample.add(path));
+        lost.for_each(|pair| sample.add(pair.path));
         sample
     }
 
@@ -87,15 +87,15 @@ impl Proposal {
 
     /// The files that would be lost, if each of them is one that the client lacks.
     pub fn only_deleted(&self) -> Option<Vec<String>> {
-        let lost = self.old.beside(&self.new).filter(|(_, old, new)| is_loss(*old, *new));
-        lost.map(|(path, _, new)| new.is_none().then(|| String::from_utf8_lossy(path).into_owned())).collect()
+        let lost = self.old.beside(&self.new).filter(|pair| is_loss(pair.old, pair.new));
+        lost.map(|pair| pair.new.is_none().then(|| String::from_utf8_lossy(pair.path).into_owned())).collect()
     }
 
     /// The files that git has ignored, and that the client lacks.
     pub fn ignored_and_gone(&self) -> Sample {
-        let ignored = self.old.files().filter(|(_, entry, ..)| entry.tracking == Tracking::Ignored);
+        let ignored = self.old.files().filter(|file| file.entry.tracking == Tracking::Ignored);
         let mut sample = Sample::default();
-        ignored.filter(|(path, ..)| !self.new.0.contains_key(*path)).for_each(|(path, ..)| sample.add(path));
+        ignored.filter(|file| !self.new.0.contains_key(file.path)).for_each(|file| sample.add(file.path));
         sample
     }
 }

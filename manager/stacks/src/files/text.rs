@@ -1,13 +1,13 @@
 //! The lines of a plan about files. Pure.
 
-use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, Tracking};
+use skep_proto::model::sent_files::{Content, Entry, EntryPair, Listing, Sample, Tracking};
 use skep_proto::quantity::{bytes, count, number};
 
 /// What the client has changed. `to_send` are the bytes that no node has.
 pub fn changes(path: &str, old: &Listing, new: &Listing, keeps_untracked: bool, to_send: u64) -> String {
     let [mut added, mut changed, mut removed, mut kept] = <[Sample; 4]>::default();
     let is_file = |entry: &&Entry| entry.content != Content::Directory;
-    for (name, old, new) in old.beside(new) {
+    for EntryPair { path: name, old, new } in old.beside(new) {
         match (old.filter(is_file), new.filter(is_file)) {
             (None, Some(_)) => added.add(name),
             (Some(old), Some(new)) if !old.is_like(new) => changed.add(name),

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::stack::wanted::object::ObjectKey;
 use skep_proto::model::stack::wanted::version_of;
 use skep_proto::model::{FileKind, ServiceMode, ServiceSpec};
 
@@ -20,7 +21,7 @@ impl Writer<'_> {
         PodDetails::of_task(&spec.task)?;
         from.cluster.services.get(name).filter(|present| present.model != Model::Docker)?;
         let object = from.objects.iter().find(|object| object.service.as_ref() == Some(name))?;
-        let (kind, namespace, _) = object.key();
+        let ObjectKey { kind, namespace, .. } = object.key();
         for config in spec.task.containers.iter().flat_map(|container| &container.configs) {
             let key = from.files.get(&(FileKind::Config, config.name.clone())).and_then(|file| file.key.as_deref());
             let base =
@@ -40,9 +41,10 @@ impl Writer<'_> {
     /// Adds the applied objects that are no workloads. They replace those of the same name.
     pub fn add_applied(&mut self, documents: &mut Vec<Value>) {
         let key = |document: &Value| Object { file: String::new(), service: None, document: document.clone() }.key();
-        for object in self.from.objects.iter().filter(|object| self.has_applied && Kind::of(&object.key().0).is_none())
+        for object in
+            self.from.objects.iter().filter(|object| self.has_applied && Kind::of(&object.key().kind).is_none())
         {
-            let (_, _, name) = object.key();
+            let name = object.key().name;
             if crate::kube::earlier::is_login(object) {
                 self.warnings.push(format!("Secret {name}: it is left out: the cluster shows no registry's password"));
                 continue;

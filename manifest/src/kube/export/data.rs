@@ -12,15 +12,16 @@ use super::{InCluster, Object, metadata, names};
 use crate::export::Export;
 use crate::kube::build::cluster_name;
 use crate::kube::extension::FILES;
+use crate::kube::object::DataName;
 use crate::kube::uses::file_name;
 use crate::stack::Content;
 
-/// The objects, by kind, namespace and name.
+/// The ConfigMaps and Secrets of an export.
 #[derive(Debug, Default)]
 pub struct Data {
-    objects: BTreeMap<(FileKind, String, String), BTreeMap<String, DataEntry>>,
-    /// The location of each config and secret, by (kind, namespace, name in the cluster).
-    locations: BTreeMap<(FileKind, String, String), DataLocation>,
+    objects: BTreeMap<DataName, BTreeMap<String, DataEntry>>,
+    /// The location of each config and secret, by its name in the cluster.
+    locations: BTreeMap<DataName, DataLocation>,
     /// Names in the cluster, by the names that the manifests give them.
     pub in_cluster: InCluster,
 }
@@ -49,7 +50,7 @@ impl Data {
         name: &str,
         path: &str,
     ) -> DataLocation {
-        let whole = (kind, namespace.to_owned(), name.to_owned());
+        let whole = DataName::new(kind, namespace, name);
         if let Some(location) = self.locations.get(&whole) {
             return location.clone();
         }
@@ -101,7 +102,7 @@ impl Data {
         let mut name = object.clone();
         let mut number = 2;
         loop {
-            let keys = self.objects.entry((kind, namespace.to_owned(), name.clone())).or_default();
+            let keys = self.objects.entry(DataName::new(kind, namespace, &name)).or_default();
             if !keys.contains_key(&key) {
                 keys.insert(key.clone(), entry);
                 return DataLocation { object: name, key };
@@ -115,7 +116,7 @@ impl Data {
     pub fn documents(&self, from: &Export<'_>) -> (Vec<Value>, Vec<String>) {
         let mut documents = Vec::new();
         let mut warnings = Vec::new();
-        for ((kind, namespace, object), keys) in &self.objects {
+        for (DataName { kind, namespace, name: object }, keys) in &self.objects {
             let word = if *kind == FileKind::Secret { "Secret" } else { "ConfigMap" };
             let mut metadata = metadata(namespace, object);
             let names: Object =

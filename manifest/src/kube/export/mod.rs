@@ -21,6 +21,7 @@ use serde_json::{Map, Value, json};
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::fields::canonical;
 use skep_docker_json::requests;
+use skep_proto::model::stack::wanted::object::ObjectKey;
 use skep_proto::model::stack::wanted::{Wanted, with_names};
 use skep_proto::model::{FileKind, Labels, ServiceSpec};
 use skep_proto::reference::{full_image, without_digest};
@@ -163,8 +164,8 @@ struct Writer<'a> {
     objects: Vec<Value>,
     /// Their positions among the documents.
     workloads: Vec<usize>,
-    /// Used names, by kind and namespace.
-    taken: BTreeSet<(&'static str, String, String)>,
+    /// Used names.
+    taken: BTreeSet<ObjectKey>,
     namespaces: BTreeSet<String>,
     warnings: Vec<String>,
     /// Some workloads are written as they were applied.
@@ -199,7 +200,9 @@ impl<'a> Writer<'a> {
 
     /// Returns a name that is unused for this kind in the namespace.
     fn free(&mut self, kind: &'static str, namespace: &str, name: &str) -> String {
-        let mut is_free = |free: &String| self.taken.insert((kind, namespace.to_owned(), free.clone()));
+        let mut is_free = |free: &String| {
+            self.taken.insert(ObjectKey { kind: kind.to_owned(), namespace: namespace.to_owned(), name: free.clone() })
+        };
         names::numbered(name).find(|name| is_free(name)).unwrap_or_else(|| name.to_owned())
     }
 

@@ -46,11 +46,26 @@ pub struct Failures {
     pub omitted: u64,
 }
 
+/// Equal for the failures of one crash loop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FailureKind<'a> {
+    service_id: &'a str,
+    version: u64,
+    container: &'a str,
+    exit_code: Option<i32>,
+    is_out_of_memory: bool,
+}
+
 impl Failure {
-    /// Equal for the failures of one crash loop.
-    pub fn kind(&self) -> (&str, u64, &str, Option<i32>, bool) {
+    pub fn kind(&self) -> FailureKind<'_> {
         let Origin { service_id, version, container, .. } = &self.origin;
-        (service_id, *version, container, self.exit_code, self.reason.is_out_of_memory())
+        FailureKind {
+            service_id,
+            version: *version,
+            container,
+            exit_code: self.exit_code,
+            is_out_of_memory: self.reason.is_out_of_memory(),
+        }
     }
 
     /// Whether a process was killed for lack of memory while its container continued, which so has no exit code.

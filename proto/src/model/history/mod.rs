@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::engine::ContainerConfig;
 use crate::labels::STACK_LABEL;
 
-pub use failure::{Failure, Failures, thin};
+pub use failure::{Failure, FailureKind, Failures, thin};
 pub use lines::{Line, LogBatch};
 pub use load::{LOAD_STEP_SECONDS, LoadHistory, LoadSeries, MAX_LOAD_POINTS, RequestSeries, StepLoad};
 pub use pattern::Pattern;

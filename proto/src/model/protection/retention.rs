@@ -6,8 +6,15 @@ use crate::model::repository::{Backup, Retention};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
-/// Equal for two times in the same hour, day and so on.
-type Period = fn(DateTime) -> (i16, i16, i8);
+/// The hour, day, week, month or year of a time.
+type PeriodOf = fn(DateTime) -> CalendarPeriod;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CalendarPeriod {
+    year: i16,
+    /// Tells the periods of one length in that year apart.
+    number: i16,
+}
 
 /// `backups` ascend by sequence, which decides what is newer. Only those of `lineage` expire, and never its last one.
 ///
@@ -16,12 +23,18 @@ pub fn expired<'a>(retention: &Retention, lineage: &str, backups: &'a [Backup]) 
     if *retention == Retention::default() || lineage.is_empty() {
         return Vec::new();
     }
-    let rules: [(u32, Period); 5] = [
-        (retention.hourly, |at| (at.year(), at.day_of_year(), at.hour())),
-        (retention.daily, |at| (at.year(), at.day_of_year(), 0)),
-        (retention.weekly, |at| (at.iso_week_date().year(), 0, at.iso_week_date().week())),
-        (retention.monthly, |at| (at.year(), 0, at.month())),
-        (retention.yearly, |at| (at.year(), 0, 0)),
+    let rules: [(u32, PeriodOf); 5] = [
+        (retention.hourly, |at| CalendarPeriod {
+            year: at.year(),
+            number: at.day_of_year() * 24 + i16::from(at.hour()),
+        }),
+        (retention.daily, |at| CalendarPeriod { year: at.year(), number: at.day_of_year() }),
+        (retention.weekly, |at| {
+            let date = at.iso_week_date();
+            CalendarPeriod { year: date.year(), number: date.week().into() }
+        }),
+        (retention.monthly, |at| CalendarPeriod { year: at.year(), number: at.month().into() }),
+        (retention.yearly, |at| CalendarPeriod { year: at.year(), number: 0 }),
     ];
     let mut periods = rules.map(|_| BTreeSet::new());
     let mut expired = Vec::new();

@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 
 use super::listing::{check_path, read_text, write_text};
-use super::{Entry, Listing, ListingError};
+use super::{Entry, EntryPair, Listing, ListingError};
 use crate::digest::Digest;
 
 const MAGIC: &[u8] = b"skep changes 1\n";
@@ -43,7 +43,7 @@ pub struct Patch {
 impl Changes {
     pub fn between(old: &Listing, new: &Listing) -> Self {
         let mut changes = Self::default();
-        for (path, old, new) in old.beside(new) {
+        for EntryPair { path, old, new } in old.beside(new) {
             match (old, new) {
                 (Some(old), Some(new)) if old.is_like(new) && old.tracking == new.tracking => {}
                 (_, Some(new)) => drop(changes.entries.0.insert(path.to_vec(), new.clone())),

@@ -1,6 +1,6 @@
 //! Compares three ways: what was sent last, what the client has now, and what is in the volume.
 
-use super::{Content, Entry, Listing, Tracking};
+use super::{Content, Entry, EntryPair, Listing, Tracking};
 
 /// What is at a path of the volume. Owners and modes do not count: entrypoints change them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,10 +70,10 @@ pub fn compare<'a, E>(
     mut look: impl FnMut(&[u8], Option<&Entry>, Option<&Entry>) -> Result<Found, E>,
 ) -> Result<Vec<Difference<'a>>, E> {
     let mut differences = Vec::new();
-    if sent.beside(new).all(|(_, sent, new)| is_same(sent, new)) {
+    if sent.beside(new).all(|pair| is_same(pair.old, pair.new)) {
         return Ok(differences);
     }
-    for (path, sent, new) in sent.beside(new) {
+    for EntryPair { path, old: sent, new } in sent.beside(new) {
         let found = look(path, sent, new)?;
         let verdict = verdict(sent.map(|entry| &entry.content), new.map(|entry| &entry.content), &found);
         if verdict != Verdict::Agreed || !is_same(sent, new) {

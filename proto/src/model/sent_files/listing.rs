@@ -91,6 +91,23 @@ pub enum ListingError {
     TooLarge,
 }
 
+/// A path of two listings, with its entry in each.
+#[derive(Debug, Clone, Copy)]
+pub struct EntryPair<'a> {
+    pub path: &'a [u8],
+    pub old: Option<&'a Entry>,
+    pub new: Option<&'a Entry>,
+}
+
+/// A regular file of a listing.
+#[derive(Debug, Clone, Copy)]
+pub struct ListedFile<'a> {
+    pub path: &'a [u8],
+    pub entry: &'a Entry,
+    pub size: u64,
+    pub digest: Digest,
+}
+
 impl Listing {
     /// Equal for trees with the same names, content and modes, whatever their owners and times.
     pub fn id(&self) -> Digest {
@@ -120,17 +137,14 @@ impl Listing {
         out
     }
 
-    /// The paths of both in order, each with its entry here and in `other`.
-    pub fn beside<'a>(
-        &'a self,
-        other: &'a Self,
-    ) -> impl Iterator<Item = (&'a [u8], Option<&'a Entry>, Option<&'a Entry>)> {
+    /// The paths of both in order, each with its old entry here and its entry in `new`.
+    pub fn beside<'a>(&'a self, new: &'a Self) -> impl Iterator<Item = EntryPair<'a>> {
         let mut left = self.0.iter().peekable();
-        let mut right = other.0.iter().peekable();
+        let mut right = new.0.iter().peekable();
         std::iter::from_fn(move || {
             let path = left.peek().into_iter().chain(right.peek()).map(|(path, _)| *path).min()?;
-            let [own, other] = [&mut left, &mut right].map(|side| Some(side.next_if(|(next, _)| *next == path)?.1));
-            Some((&path[..], own, other))
+            let [old, new] = [&mut left, &mut right].map(|side| Some(side.next_if(|(next, _)| *next == path)?.1));
+            Some(EntryPair { path, old, new })
         })
     }
 
@@ -173,21 +187,21 @@ impl Listing {
         Ok(())
     }
 
-    /// Path, entry, size and digest of each regular file. Its position here is its name in an image.
-    pub fn files(&self) -> impl Iterator<Item = (&[u8], &Entry, u64, Digest)> {
+    /// The regular files. The position of a file here is its name in an image.
+    pub fn files(&self) -> impl Iterator<Item = ListedFile<'_>> {
         self.0.iter().filter_map(|(path, entry)| match entry.content {
-            Content::File { size, digest } => Some((&path[..], entry, size, digest)),
+            Content::File { size, digest } => Some(ListedFile { path, entry, size, digest }),
             Content::Directory | Content::Link(_) => None,
         })
     }
 
     /// A position in [`Self::files`] for each content.
     pub fn positions(&self) -> HashMap<Digest, usize> {
-        self.files().enumerate().map(|(position, (.., digest))| (digest, position)).collect()
+        self.files().enumerate().map(|(position, file)| (file.digest, position)).collect()
     }
 
     pub fn bytes(&self) -> u64 {
-        self.files().fold(0, |sum, (_, _, size, _)| sum.saturating_add(size))
+        self.files().fold(0, |sum, file| sum.saturating_add(file.size))
     }
 }
 

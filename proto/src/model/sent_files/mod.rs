@@ -10,7 +10,7 @@ mod listing;
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::{Changes, Outline, Patch};
-pub use self::listing::{Content, Entry, Listing, ListingError, Tracking, is_within, join};
+pub use self::listing::{Content, Entry, EntryPair, ListedFile, Listing, ListingError, Tracking, is_within, join};
 use super::NodeId;
 use crate::digest::Digest;
 

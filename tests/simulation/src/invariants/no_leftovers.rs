@@ -70,7 +70,7 @@ fn check_file(machine: &Machine) -> anyhow::Result<()> {
     let name = &machine.name;
     let copy = Path::new("agent.redb");
     std::fs::copy(Path::new(name).join("state/agent.redb"), copy)?;
-    let (_, stored, _) = skep_agent::state::open(copy, Workers::INLINE)?;
+    let stored = skep_agent::state::open(copy, Workers::INLINE)?.loaded;
     let tasks = stored.tasks.len();
     let statuses = stored.statuses.len();
     let specs = stored.specs.len();

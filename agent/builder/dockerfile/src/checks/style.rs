@@ -150,8 +150,8 @@ pub fn descriptions(file: &Dockerfile, found: &mut Vec<Warning>) {
             add(found, "InvalidDefinitionDescription", "Put an empty line below other comments", text, lines);
         }
     };
-    for same in file.arguments.chunk_by(|a, b| a.2 == b.2) {
-        check("ARG", &same.iter().map(|(name, ..)| &name[..]).collect::<Vec<_>>(), same[0].2);
+    for same in file.arguments.chunk_by(|a, b| a.lines == b.lines) {
+        check("ARG", &same.iter().map(|argument| &argument.name[..]).collect::<Vec<_>>(), same[0].lines);
     }
     for stage in &file.stages {
         if !stage.name.is_empty() {

@@ -30,8 +30,13 @@ fn undefined(expand: impl FnOnce(&dyn crate::Variables), is_defined: impl Fn(&st
 /// The lines of `FROM`.
 pub fn bases(file: &Dockerfile, around: &Surroundings<'_>, found: &mut Vec<Warning>) {
     let expander = Expander::new(file.escape);
-    let declared: BTreeSet<&str> =
-        file.arguments.iter().map(|(name, ..)| name).chain(around.automatic.keys()).map(String::as_str).collect();
+    let declared: BTreeSet<&str> = file
+        .arguments
+        .iter()
+        .map(|argument| &argument.name)
+        .chain(around.automatic.keys())
+        .map(String::as_str)
+        .collect();
     let defaults = file.global_arguments(&expander, &BTreeMap::new(), around.automatic);
     for stage in &file.stages {
         for text in [&stage.image, &stage.platform] {

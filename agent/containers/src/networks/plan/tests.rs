@@ -4,6 +4,7 @@ use skep_proto::model::engine::{
     ContainerRestart, ContainerState, ContainerStatus, EtcFiles, ResolvedProcess, TaskOwner,
 };
 use skep_proto::model::service::Protocol;
+use skep_proto::model::stdio::AttachedStreams;
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -36,7 +37,7 @@ pub fn config(network: NetworkMode) -> ContainerConfig {
         privileged: false,
         isolation: Default::default(),
         stdin_once: false,
-        attach: (false, false, false),
+        attach: AttachedStreams::default(),
         log: None,
         task: None,
         console_size: (0, 0),

@@ -23,6 +23,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use reqwest::Url;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::platform::ImagePlatform;
 use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
 
 pub use errors::root_cause;
@@ -55,8 +56,7 @@ pub struct Distribution {
     pub media_type: String,
     /// Bytes of the manifest or index.
     pub size: u64,
-    /// Platforms as (architecture, os, variant).
-    pub platforms: Vec<(String, String, String)>,
+    pub platforms: Vec<ImagePlatform>,
 }
 
 #[derive(Debug)]
@@ -239,13 +239,12 @@ impl Session {
         let document = Document::parse(&found.bytes)?;
         let platforms = match &document {
             Document::Index(index) => {
-                let platforms = index.manifests.iter().filter_map(|entry| entry.platform.as_ref());
-                platforms.map(|p| (p.architecture.clone(), p.os.clone(), p.variant.clone())).collect()
+                index.manifests.iter().filter_map(|entry| entry.platform.clone()).map(ImagePlatform::from).collect()
             }
             Document::Manifest(manifest) => {
                 let config = self.small_blob(&manifest.config).await?;
                 let platform = ImageDocument::parse(&config)?.platform;
-                vec![(platform.architecture, platform.os, platform.variant)]
+                vec![platform.into()]
             }
         };
         let media_type = found.media_type.unwrap_or_else(|| match document {

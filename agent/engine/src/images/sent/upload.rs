@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use skep_archive::unpack::{Entry as TarEntry, Kind};
 use skep_archive::{ArchiveError, TarWriter};
 use skep_proto::digest::DigestReader;
-use skep_proto::model::sent_files::{Changes, Listing, MAX_LISTING_BYTES};
+use skep_proto::model::sent_files::{Changes, ListedFile, Listing, MAX_LISTING_BYTES};
 
 use super::{CHANGES, LISTING, SentLayers};
 
@@ -50,7 +50,7 @@ pub fn write_layer(
     }
     let known = base.map(|base| base.listing.positions()).unwrap_or_default();
     let mut written = HashSet::new();
-    for (position, (path, entry, size, digest)) in listing.files().enumerate() {
+    for (position, ListedFile { path, entry, size, digest }) in listing.files().enumerate() {
         let source: Box<dyn Read + '_> = match base.zip(known.get(&digest)) {
             Some((base, _)) if shared == layers || (shared == 1 && base.position(&digest).is_some()) => continue,
             Some((base, _)) => Box::new(base.file(&digest)?.read()?),

@@ -28,7 +28,7 @@ use crate::plan::change::{Backends, ViewChange};
 use crate::plan::encryption::MeshTransport;
 use crate::plan::ingress::Ingress;
 use crate::plan::names::{LocalName, Sources};
-use crate::plan::node::{BridgeFacts, NodeFacts, PublishedTarget, SandboxFacts};
+use crate::plan::node::{BridgeFacts, HostBinding, NodeFacts, PublishedTarget, SandboxFacts};
 use crate::plan::peers::{self, MeshPeers, PeerChange};
 use crate::plan::pods::{self, Pods};
 use crate::plan::reachability::{LocalNode, Reachability};
@@ -392,7 +392,8 @@ impl State {
             let Some(target) = record.published_target() else { continue };
             for port in &record.host_ports {
                 if let Some(published) = port.published {
-                    host_ports.insert((port.protocol, port.bind, published), (target, port.target));
+                    let binding = HostBinding { protocol: port.protocol, bind: port.bind, port: published };
+                    host_ports.insert(binding, (target, port.target));
                 }
             }
         }

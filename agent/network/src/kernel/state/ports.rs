@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::{DYNAMIC_PORTS, State};
 use crate::error::NetworkError;
+use crate::plan::ingress::ListenPort;
 use crate::spec::{HostPort, SandboxSpec};
 
 impl State {
@@ -37,9 +38,10 @@ impl State {
             let free = |number: u16| {
                 let port = HostPort { published: Some(number), ..port };
                 let mut others = taken.get(&(port.protocol, port.published)).into_iter().flatten();
-                let from = self.last_known.ingress.range((port.protocol, number, None)..).map(|(key, _)| *key);
-                let mut same = from.take_while(|key| (key.0, key.1) == (port.protocol, number));
-                let mesh = same.any(|(_, _, bind)| port.clashes(&HostPort { bind, ..port }));
+                let first = ListenPort::on_all_addresses(port.protocol, number);
+                let from = self.last_known.ingress.range(first..).map(|(key, _)| *key);
+                let mut same = from.take_while(|key| key.protocol == port.protocol && key.number == number);
+                let mesh = same.any(|key| port.clashes(&HostPort { bind: key.address, ..port }));
                 (!mesh && others.all(|other| !port.clashes(other)) && is_free(&port)).then_some(port)
             };
             let address = port.bind.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));

@@ -16,12 +16,20 @@ pub struct ZoneRefCounts {
     /// Number of contributors by name and address. `None` counts those that declare the name without an address.
     names: BTreeMap<(Arc<str>, Option<IpAddr>), u32>,
     /// Number of contributors by address and name. The first name of an address is its answer to reverse queries.
-    pointers: BTreeMap<(IpAddr, Rank, Arc<str>), u32>,
+    pointers: BTreeMap<PointerKey, u32>,
     /// The zone does not exist yet, so all records are changes.
     is_new: bool,
     /// Names and addresses whose records may have changed since the last call of `take_changes`.
     touched: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     touched_pointers: BTreeSet<IpAddr>,
+}
+
+/// A name of an address. The names of one address sort by rank.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PointerKey {
+    address: IpAddr,
+    rank: Rank,
+    name: Arc<str>,
 }
 
 /// Changed names, and changed answers to reverse queries.
@@ -50,7 +58,7 @@ impl ZoneRefCounts {
             self.touched.entry(name.clone()).or_default().extend(address);
         }
         let Some((address, rank)) = it.to else { return };
-        if count(&mut self.pointers, (address, rank, name), gives) && !self.is_new {
+        if count(&mut self.pointers, PointerKey { address, rank, name }, gives) && !self.is_new {
             self.touched_pointers.insert(address);
         }
     }
@@ -76,7 +84,7 @@ impl ZoneRefCounts {
             }
         }
         let mut pointers: Vec<(IpAddr, Option<String>)> = Vec::new();
-        for (address, _, name) in self.pointers.keys() {
+        for PointerKey { address, name, .. } in self.pointers.keys() {
             if pointers.last().is_none_or(|(last, _)| last != address) {
                 pointers.push((*address, Some(name.to_string())));
             }
@@ -106,8 +114,9 @@ impl ZoneRefCounts {
         }
         let mut pointers = BTreeMap::new();
         for address in std::mem::take(&mut self.touched_pointers) {
-            let first = self.pointers.range((address, Rank::LOWEST, Arc::from(""))..).next();
-            let first = first.filter(|((of, ..), _)| *of == address).map(|((.., name), _)| &**name);
+            let lowest = PointerKey { address, rank: Rank::LOWEST, name: Arc::from("") };
+            let first = self.pointers.range(lowest..).next().map(|(key, _)| key);
+            let first = first.filter(|key| key.address == address).map(|key| &*key.name);
             if first != zone.and_then(|zone| zone.pointer(address)) {
                 pointers.insert(address, first.map(str::to_owned));
             }

@@ -62,7 +62,7 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Html {
     let mut traffic = RouteTraffic::default();
     let routes = cx.snapshot.routes.iter().filter(|route| services.iter().any(|one| one.name() == route.service));
     routes.for_each(|route| traffic.add(&route.traffic));
-    let follow = cx.overview().follows.iter().find(|(stack, ..)| *stack == past.stack);
+    let followed = cx.overview().follows.iter().find(|followed| followed.stack == past.stack);
     html! {
         (piece("state", &html! { div #state {
             h1 { span.quiet { "Stack " } (past.stack) }
@@ -74,7 +74,7 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Html {
             }
             p { (list::addresses(cx, &services)) }
             @if traffic.recent.requests() > 0 { (super::routes::figures(&traffic)) }
-            @if let Some((.., follow)) = follow { p { "It follows " code { (follow.source.url) } "." } }
+            @if let Some(followed) = followed { p { "It follows " code { (followed.follow.source.url) } "." } }
             @for one in cx.snapshot.findings.iter().filter(is_own) { (overview::finding(cx, one, false)) }
         } }))
         nav.inner aria-label="Time" {

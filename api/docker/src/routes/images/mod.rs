@@ -25,6 +25,7 @@ use skep_docker_json::types::image as json;
 use skep_proto::glob::Glob;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
+use skep_proto::platform::ImagePlatform;
 use skep_proto::reference::Parts;
 use skep_proto::reference::{familiar, is_builtin, with_default_tag};
 
@@ -409,7 +410,7 @@ async fn distribution(
         platforms: found
             .platforms
             .into_iter()
-            .map(|(architecture, os, variant)| json::OciPlatform { architecture, os, variant })
+            .map(|ImagePlatform { architecture, os, variant }| json::OciPlatform { architecture, os, variant })
             .collect(),
     })
     .into_response())

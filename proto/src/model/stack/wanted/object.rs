@@ -20,15 +20,19 @@ pub struct Object {
     pub document: Value,
 }
 
-/// (kind, namespace, name).
-pub type Key = (String, String, String);
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ObjectKey {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+}
 
 impl Object {
-    pub fn key(&self) -> Key {
+    pub fn key(&self) -> ObjectKey {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let meta = &self.document["metadata"];
         let namespace = namespace_of(&self.document).to_owned();
-        (text(&self.document["kind"]), namespace, text(&meta["name"]))
+        ObjectKey { kind: text(&self.document["kind"]), namespace, name: text(&meta["name"]) }
     }
 
     /// Names of the secrets in the cluster, by key.

@@ -7,6 +7,7 @@ use skep_backend::engine::{Distribution, ImageDocument};
 use skep_backend::image_transfer::{Archive, RemoteArchive};
 use skep_proto::model::engine::{Image, PullProgress};
 use skep_proto::model::image_transfer::{FoundRepository, PushProgress, PushedTag};
+use skep_proto::platform::ImagePlatform;
 
 use super::FakeEngine;
 
@@ -143,7 +144,7 @@ impl FakeEngine {
             digest: DIGEST.into(),
             media_type: "application/vnd.docker.distribution.manifest.v2+json".into(),
             size: 527,
-            platforms: vec![("amd64".into(), "linux".into(), String::new())],
+            platforms: vec![ImagePlatform { architecture: "amd64".into(), os: "linux".into(), variant: String::new() }],
         })
     }
 }

@@ -71,7 +71,7 @@ impl BuildInputs {
     }
 
     fn add_instructions(&mut self, file: &Dockerfile) {
-        self.images.extend(file.arguments.iter().filter_map(|(_, value, _)| value.clone()));
+        self.images.extend(file.arguments.iter().filter_map(|argument| argument.default.clone()));
         self.images.extend(file.stages.iter().map(|stage| stage.image.clone()));
         for instruction in file.stages.iter().flat_map(|stage| &stage.instructions) {
             self.patterns.extend(paths_of(&instruction.kind, file.escape));

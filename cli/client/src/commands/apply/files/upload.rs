@@ -15,7 +15,7 @@ use hyper::body::Frame;
 use indicatif::{ProgressBar, ProgressStyle};
 use skep_archive::produce;
 use skep_proto::digest::DigestReader;
-use skep_proto::model::sent_files::{Changes, Listing};
+use skep_proto::model::sent_files::{Changes, ListedFile, Listing};
 use skep_stack::files::Uploaded;
 
 use super::Source;
@@ -65,8 +65,8 @@ impl Upload {
         out.write_all(&encoded)?;
         let wanted: BTreeSet<usize> = self.positions.iter().copied().collect();
         let files: Vec<_> = self.listing.files().enumerate().filter(|(at, _)| wanted.contains(at)).collect();
-        bar.set_length(files.iter().map(|(_, (_, _, size, _))| size).sum());
-        for (_, (path, _, size, digest)) in files {
+        bar.set_length(files.iter().map(|(_, file)| file.size).sum());
+        for (_, ListedFile { path, size, digest, .. }) in files {
             let place = self.source.place(path);
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", place.display()));
             let mut content = DigestReader::new(bar.wrap_read(File::open(&place).map_err(named)?.take(size)));
