@@ -6,7 +6,7 @@ use skep_backend::build::{BuildError, BuildErrorKind, InstructionProgress, StepO
 use skep_dockerfile::{Command, Heredoc, Instruction, Run};
 use skep_engine::images::LayerWriter;
 
-use super::container::{RunStep, StepContainer, StepLimits, network};
+use super::container::{RunStep, ScriptFile, StepContainer, StepLimits, network};
 use super::mounts::Prepared;
 use super::platforms::check_runs;
 use super::report::Running;
@@ -160,7 +160,7 @@ impl Build<'_> {
 }
 
 /// The command for a script: the interpreter of its first line, else the shell.
-fn interpreter(state: &State, script: &Heredoc) -> (Vec<String>, Option<(String, String)>) {
+fn interpreter(state: &State, script: &Heredoc) -> (Vec<String>, Option<ScriptFile>) {
     let text = script.text();
     let Some(line) = text.strip_prefix("#!").and_then(|text| text.lines().next()) else {
         return (state.words(&Command::Shell(text)), None);
@@ -170,5 +170,5 @@ fn interpreter(state: &State, script: &Heredoc) -> (Vec<String>, Option<(String,
     let target = format!("/dev/pipes/{}", script.name);
     let words = [program, argument.trim(), &target].into_iter().filter(|word| !word.is_empty());
     let words = words.map(str::to_owned).collect();
-    (words, Some((target, text)))
+    (words, Some(ScriptFile { target, text }))
 }

@@ -16,7 +16,7 @@ use skep_proto::model::cgroup::CgroupSettings;
 use skep_proto::model::container::{ContainerSpec, Driver, Ulimit};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkEndpoint, NetworkMode, OutputStream};
 use skep_proto::model::isolation::Isolation;
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::task::{Limits, Resources};
 
 use super::mounts::{Prepared, Wanted};
@@ -32,14 +32,21 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// When memory runs out, the kernel kills a build before any other container, however large.
 const OOM_SCORE: i32 = 1000;
 
+/// A file in memory.
+#[derive(Clone, Hash)]
+pub struct ScriptFile {
+    /// Its path in the container.
+    pub target: String,
+    pub text: String,
+}
+
 /// A command with all that it runs with. Its key in the cache is made of every field, and its container of nothing else.
 #[derive(Hash)]
 pub struct RunStep {
     pub below: Layers,
     pub platform: String,
     pub words: Vec<String>,
-    /// Path and text of a file in memory.
-    pub script: Option<(String, String)>,
+    pub script: Option<ScriptFile>,
     pub env: Vec<String>,
     pub dir: String,
     pub user: String,
@@ -155,7 +162,7 @@ impl NodeBuilder {
         output: impl Fn(bool, Bytes),
     ) -> Result<(i32, StepContainer), BuildError> {
         let id = ContainerId::random(&mut rand::rng());
-        let script = step.script.clone().map(|(target, text)| ContainerFile {
+        let script = step.script.clone().map(|ScriptFile { target, text }| ContainerFile {
             target,
             uid: 0,
             gid: 0,
@@ -305,7 +312,7 @@ fn config(
         attach: AttachedStreams { stdin: false, stdout: true, stderr: true },
         log: Some(Driver { name: "none".to_owned(), ..Driver::default() }),
         task: None,
-        console_size: (0, 0),
+        console_size: TerminalSize::default(),
         origin: None,
         identity: None,
         volume_driver: String::new(),

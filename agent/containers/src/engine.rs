@@ -27,7 +27,7 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint,
-    PullProgress, Volume,
+    PullProgress, RemovedImages, Volume,
 };
 use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
@@ -449,11 +449,7 @@ impl Engine for NodeEngine {
         }
     }
 
-    async fn remove_image(
-        &self,
-        reference: &Reference,
-        force: bool,
-    ) -> Result<(Vec<String>, Vec<String>), EngineError> {
+    async fn remove_image(&self, reference: &Reference, force: bool) -> Result<RemovedImages, EngineError> {
         let reference = reference.to_owned();
         self.complete(|this| async move { this.remove_image(&reference, force).await }).await
     }

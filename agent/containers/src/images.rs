@@ -5,7 +5,7 @@ use futures_util::stream::BoxStream;
 use skep_backend::engine::{Distribution, EngineError};
 use skep_engine::images::ImageUse;
 use skep_proto::model::container::RegistryAuth;
-use skep_proto::model::engine::PullProgress;
+use skep_proto::model::engine::{PullProgress, RemovedImages};
 
 use super::{NodeEngine, errors};
 use skep_runner::is_live;
@@ -35,11 +35,7 @@ impl NodeEngine {
         Ok(steps.boxed())
     }
 
-    pub(super) async fn remove_image(
-        &self,
-        reference: &str,
-        force: bool,
-    ) -> Result<(Vec<String>, Vec<String>), EngineError> {
+    pub(super) async fn remove_image(&self, reference: &str, force: bool) -> Result<RemovedImages, EngineError> {
         let usage: Vec<ImageUse> = self
             .runner
             .containers
@@ -52,11 +48,11 @@ impl NodeEngine {
             })
             .collect();
         let id = self.runner.images.get(reference).map(|image| image.id);
-        let (untagged, deleted) = self.runner.images.remove(reference, force, &usage).await.map_err(errors::image)?;
+        let removed = self.runner.images.remove(reference, force, &usage).await.map_err(errors::image)?;
         // As with dockerd, the event names the image by its id and not by the removed tag.
-        untagged.iter().for_each(|name| self.publish_image("untag", id.as_ref().unwrap_or(name)));
-        deleted.iter().for_each(|id| self.publish_image("delete", id));
-        Ok((untagged, deleted))
+        removed.untagged.iter().for_each(|name| self.publish_image("untag", id.as_ref().unwrap_or(name)));
+        removed.deleted.iter().for_each(|id| self.publish_image("delete", id));
+        Ok(removed)
     }
 
     /// Removes the images that stacks have left behind, and what the build cache has of them alone.

@@ -66,7 +66,8 @@ impl NodeEngine {
             warnings,
             labels: facts.labels.clone(),
             now: (self.inner.clock)(),
-            usage: (entries("/proc/self/fd"), entries("/proc/self/task")),
+            open_files: entries("/proc/self/fd"),
+            threads: entries("/proc/self/task"),
         })
     }
 }

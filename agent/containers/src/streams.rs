@@ -72,7 +72,6 @@ impl NodeEngine {
         tty: bool,
         size: Option<TerminalSize>,
     ) -> Result<Option<Attached>, EngineError> {
-        let size = size.map(|size| (size.height, size.width));
         let attached = self.runner.containers.exec_start(id, detach, tty, size).await.map_err(errors::container)?;
         Ok(attached.map(convert))
     }

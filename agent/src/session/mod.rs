@@ -359,7 +359,7 @@ impl Session {
         }
         debug!(index = last.index, messages = sets.len(), "assignments");
         let revision = self.deps.desired.apply_all(sets).await?;
-        pending.waiting.push_back((revision, pending.count));
+        pending.waiting.push_back(PendingRevision { revision, last_message: pending.count });
         Ok(())
     }
 
@@ -405,10 +405,16 @@ async fn send_heartbeats(
 #[derive(Debug, Default)]
 struct PendingSets {
     count: u64,
-    /// Each revision, and the number of its last message.
-    waiting: VecDeque<(u64, u64)>,
+    waiting: VecDeque<PendingRevision>,
     /// What was reported last.
     reported: (u64, Vec<skep_proto::model::TaskId>),
+}
+
+#[derive(Debug)]
+struct PendingRevision {
+    revision: u64,
+    /// The number of its last message.
+    last_message: u64,
 }
 
 impl PendingSets {
@@ -422,8 +428,8 @@ impl PendingSets {
     /// The network has reached a revision. Returns the number of the latest message in it, unless it was returned
     /// before.
     fn reached(&mut self, revision: u64) -> Option<u64> {
-        let reached = self.waiting.iter().take_while(|(of, _)| *of <= revision).count();
-        self.waiting.drain(..reached).next_back().map(|(_, number)| number)
+        let reached = self.waiting.iter().take_while(|pending| pending.revision <= revision).count();
+        self.waiting.drain(..reached).next_back().map(|pending| pending.last_message)
     }
 }
 

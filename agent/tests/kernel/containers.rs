@@ -12,10 +12,10 @@ use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::{
     ContainerConfig, ContainerRestart, ContainerStatus, ExecConfig, LocalNetwork, LogQuery, NetworkMode, OutputStream,
-    PortBinding,
+    PortBinding, RemovedImages,
 };
 use skep_proto::model::service::Protocol;
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec};
 use skep_runner::Owner;
@@ -110,7 +110,7 @@ fn config(words: &[&str]) -> ContainerConfig {
         attach: AttachedStreams::default(),
         log: None,
         task: None,
-        console_size: (0, 0),
+        console_size: TerminalSize::default(),
         origin: None,
         identity: None,
         volume_driver: String::new(),
@@ -268,7 +268,7 @@ async fn after_the_daemons_start_restart_policies_apply_images_are_held_and_stal
     for id in [&stopped, &stays] {
         node.engine.remove(id, true, true).await.unwrap();
     }
-    let (untagged, deleted) = node.engine.remove_image("box", false).await.unwrap();
+    let RemovedImages { untagged, deleted } = node.engine.remove_image("box", false).await.unwrap();
     assert_eq!((untagged, deleted.len()), (vec!["box:latest".to_owned()], 1));
 }
 

@@ -12,6 +12,7 @@ use skep_backend::build::{
 };
 use skep_io::task::boxed;
 use skep_proto::model::Timestamp;
+use skep_proto::model::engine::ByteProgress;
 use skep_proto::model::image_transfer::{ImageFormat, PushProgress, PushTarget};
 use skep_proto::reference::split_registry;
 
@@ -208,7 +209,7 @@ impl Export<'_> {
             match step? {
                 PushProgress::Pushed(pushed) => digest = pushed.digest,
                 PushProgress::Step(step) => {
-                    let Some((current, total)) = step.bytes else { continue };
+                    let Some(ByteProgress { done: current, total }) = step.bytes else { continue };
                     let completed = (current == total).then(now);
                     let name = format!("pushing layer {}", step.id);
                     self.report(Part { name, current, total, started: Some(now()), completed, ..Part::default() });

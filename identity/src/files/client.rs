@@ -13,8 +13,14 @@ use crate::tls::any_certificate;
 pub struct ClientFiles {
     /// Authorities of the server; `None` to accept any server.
     pub ca: Option<PathBuf>,
-    /// The client's own certificate, and its key.
-    pub own: Option<(PathBuf, PathBuf)>,
+    /// The client's own certificate.
+    pub own: Option<CertificateFiles>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
 }
 
 /// # Errors
@@ -27,7 +33,7 @@ pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
         Some(ca) => builder.with_root_certificates(roots(ca)?),
         None => builder.dangerous().with_custom_certificate_verifier(any_certificate()),
     };
-    let Some((cert, key)) = &files.own else { return Ok(builder.with_no_client_auth()) };
+    let Some(CertificateFiles { cert, key }) = &files.own else { return Ok(builder.with_no_client_auth()) };
     let (chain, secret) = identity(cert, key)?;
     builder.with_client_auth_cert(chain, secret).map_err(|error| refused(cert, key, &error))
 }

@@ -44,6 +44,10 @@ fn a_client_needs_no_certificate_unless_it_names_one() {
     let dir = tempfile::tempdir().unwrap();
     let (cert, key) = write(dir.path(), "a");
     client_config(&ClientFiles::default()).unwrap();
-    client_config(&ClientFiles { ca: Some(cert.clone()), own: Some((cert.clone(), key)) }).unwrap();
-    assert!(client_config(&ClientFiles { ca: None, own: Some((cert.clone(), cert)) }).is_err());
+    client_config(&ClientFiles { ca: Some(cert.clone()), own: Some(CertificateFiles { cert: cert.clone(), key }) })
+        .unwrap();
+    assert!(
+        client_config(&ClientFiles { ca: None, own: Some(CertificateFiles { cert: cert.clone(), key: cert }) })
+            .is_err()
+    );
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_backend::events::{Event, MAX_CHANGES};
 use skep_proto::model::Timestamp;
 use skep_proto::reference::without_digest;
@@ -31,7 +31,27 @@ pub struct RecordedChange {
     /// The changed parts of a service: `environment`, `mounts`.
     pub parts: Vec<String>,
     /// The values before and after, of `image`, `replicas`, `availability` and `role`.
-    pub values: BTreeMap<String, (String, String)>,
+    pub values: BTreeMap<String, ValueChange>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValueChange {
+    pub old: String,
+    pub new: String,
+}
+
+/// The route answers with an array.
+impl Serialize for ValueChange {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.old, &self.new).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ValueChange {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (old, new) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { old, new })
+    }
 }
 
 impl Changes {
@@ -44,7 +64,7 @@ impl RecordedChange {
     fn of(event: Event) -> Self {
         let value = |key: &str| {
             let side = |end: &str| event.attributes.get(&format!("{key}.{end}")).cloned();
-            Some((key.to_owned(), side("old").zip(side("new"))?))
+            Some((key.to_owned(), ValueChange { old: side("old")?, new: side("new")? }))
         };
         Self {
             values: ["image", "replicas", "availability", "role"].into_iter().filter_map(value).collect(),
@@ -60,10 +80,11 @@ impl RecordedChange {
 
     /// `image web:1 → web:2, environment`.
     pub fn details(&self) -> String {
-        let value = |(key, (old, new)): (&String, &(String, String))| match (without_digest(old), without_digest(new)) {
-            (old, new) if old == new => format!("{key} {new} (another digest)"),
-            (old, new) => format!("{key} {old} → {new}"),
-        };
+        let value =
+            |(key, value): (&String, &ValueChange)| match (without_digest(&value.old), without_digest(&value.new)) {
+                (old, new) if old == new => format!("{key} {new} (another digest)"),
+                (old, new) => format!("{key} {old} → {new}"),
+            };
         let parts = self.parts.iter().filter(|part| !self.values.contains_key(*part)).cloned();
         self.values.iter().map(value).chain(parts).collect::<Vec<_>>().join(", ")
     }

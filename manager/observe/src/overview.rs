@@ -163,13 +163,20 @@ pub struct FollowedStack {
     pub follow: Follow,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct CpuAndMemory {
+    pub nano_cpus: i64,
+    /// In bytes.
+    pub memory: i64,
+}
+
 #[derive(Debug, Clone)]
 pub struct NodeOverview {
     pub node: Arc<Node>,
     /// `None` for a worker.
     pub manager: Option<ManagerStatus>,
-    /// Nano-CPUs and bytes that live tasks reserve.
-    pub reserved: (i64, i64),
+    /// What live tasks reserve.
+    pub reserved: CpuAndMemory,
     /// The number of live tasks on it.
     pub tasks: usize,
 }
@@ -200,10 +207,13 @@ impl NodeOverview {
         self.node.state == NodeState::Ready
     }
 
-    /// Nano-CPUs and bytes that tasks can still reserve.
-    pub fn free(&self) -> (i64, i64) {
+    /// What tasks can still reserve.
+    pub fn free(&self) -> CpuAndMemory {
         let description = &self.node.description;
-        ((description.nano_cpus - self.reserved.0).max(0), (description.memory - self.reserved.1).max(0))
+        CpuAndMemory {
+            nano_cpus: (description.nano_cpus - self.reserved.nano_cpus).max(0),
+            memory: (description.memory - self.reserved.memory).max(0),
+        }
     }
 
     pub fn is_lost(&self) -> bool {
@@ -331,7 +341,12 @@ impl Overview {
         let mut nodes: Vec<NodeOverview> = state
             .nodes()
             .into_iter()
-            .map(|node| NodeOverview { manager: managers.get(&node.id).copied(), node, reserved: (0, 0), tasks: 0 })
+            .map(|node| NodeOverview {
+                manager: managers.get(&node.id).copied(),
+                node,
+                reserved: CpuAndMemory::default(),
+                tasks: 0,
+            })
             .collect();
         nodes.sort_by_cached_key(|n| (!n.is_manager(), natural(n.name()), n.node.id));
         let positions: HashMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, n)| (n.node.id, i)).collect();
@@ -341,7 +356,8 @@ impl Overview {
             live.filter_map(|slot| slot.node).for_each(|node| nodes[node].tasks += 1);
             for tasks::Reservation { node, nano_cpus, memory } in &service.tasks.reserved {
                 let Some(node) = positions.get(node).map(|position| &mut nodes[*position]) else { continue };
-                node.reserved = (node.reserved.0 + nano_cpus, node.reserved.1 + memory);
+                node.reserved.nano_cpus += nano_cpus;
+                node.reserved.memory += memory;
             }
         }
         services.sort_by(|a, b| {

@@ -49,8 +49,8 @@ fn of_node(snapshot: &Snapshot, node: &NodeOverview) -> TopNode {
         cpus: positive(node.node.description.nano_cpus) / 1_000_000,
         memory_used: last.map(|point| point.memory),
         memory: positive(node.node.description.memory),
-        reserved_cpus: positive(node.reserved.0) / 1_000_000,
-        reserved_memory: positive(node.reserved.1),
+        reserved_cpus: positive(node.reserved.nano_cpus) / 1_000_000,
+        reserved_memory: positive(node.reserved.memory),
     }
 }
 

@@ -31,7 +31,7 @@ pub use resolve::{Place, resolve, resolve_parent};
 pub use stream::{Download, produce};
 #[cfg(target_os = "linux")]
 pub use unpack::extract;
-pub use unpack::{ArchiveError, Extract, Limits};
+pub use unpack::{ArchiveError, Extract, FileOwner, Limits};
 pub use upload::{Upload, UploadReader, feed};
 pub use walk::Walk;
 #[cfg(target_os = "linux")]

@@ -15,7 +15,7 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint, Output,
-    PullProgress, Volume,
+    PullProgress, RemovedImages, Volume,
 };
 use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch};
@@ -25,6 +25,7 @@ use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::sent_files::{Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::stack::files::{FileCall, FileEntry};
 use skep_proto::model::stats::Measured;
+pub use skep_proto::model::stdio::TerminalSize;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
@@ -268,9 +269,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Records that a stack uses these images, so that they are removed once it has left them behind.
     async fn mark_stack_images(&self, _stack: &str, _references: Vec<String>) {}
     async fn tag(&self, reference: &Reference, name: &str) -> Result<(), EngineError>;
-    /// Removes a name, and the image with its last name. Returns (untagged names, deleted ids).
-    async fn remove_image(&self, reference: &Reference, force: bool)
-    -> Result<(Vec<String>, Vec<String>), EngineError>;
+    /// Removes a name, and the image with its last name.
+    async fn remove_image(&self, reference: &Reference, force: bool) -> Result<RemovedImages, EngineError>;
     /// Checks credentials with a registry; returns Docker's status line.
     async fn login(
         &self,
@@ -435,8 +435,10 @@ pub struct EngineInfo {
     pub warnings: Vec<String>,
     pub labels: Labels,
     pub now: Timestamp,
-    /// (open file descriptors, threads) of the daemon.
-    pub usage: (u64, u64),
+    /// File descriptors of the daemon.
+    pub open_files: u64,
+    /// Threads of the daemon.
+    pub threads: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -468,13 +470,6 @@ pub struct Attached {
     pub input: Option<Box<dyn tokio::io::AsyncWrite + Send + Unpin>>,
     /// Ends with the process.
     pub output: BoxStream<'static, std::io::Result<Output>>,
-}
-
-/// In characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct TerminalSize {
-    pub height: u16,
-    pub width: u16,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -11,7 +11,7 @@ pub use super::cgroup::CgroupSettings;
 use super::container::{Driver, Healthcheck};
 use super::isolation::Isolation;
 use super::service::Protocol;
-use super::stdio::AttachedStreams;
+use super::stdio::{AttachedStreams, TerminalSize};
 use super::task::Resources;
 use super::{ContainerId, ContainerSpec, Health, Labels, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -56,9 +56,9 @@ pub struct ContainerConfig {
     /// Only the container of an applied service has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Box<super::identity::Identity>>,
-    /// Rows and columns of the terminal at each start; zeros for none.
+    /// The size of the terminal at each start; zeros for none.
     #[serde(default)]
-    pub console_size: (u16, u16),
+    pub console_size: TerminalSize,
     /// Driver of the volumes that are created for mounts which name none; empty for `local`.
     #[serde(default)]
     pub volume_driver: String,
@@ -351,7 +351,7 @@ pub struct ExecConfig {
     /// Key sequence that detaches the client, as the client sent it.
     pub detach_keys: String,
     /// Rows and columns of the terminal, unless the start has others.
-    pub console_size: Option<(u16, u16)>,
+    pub console_size: Option<TerminalSize>,
 }
 
 /// An exec session as inspection shows it.
@@ -503,6 +503,21 @@ pub struct LogQuery {
     pub until_nanos: Option<u64>,
 }
 
+/// What the removal of an image's name removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemovedImages {
+    /// Names, in their familiar form.
+    pub untagged: Vec<String>,
+    /// Ids of images.
+    pub deleted: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ByteProgress {
+    pub done: u64,
+    pub total: u64,
+}
+
 /// Progress of a pull or load.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PullProgress {
@@ -510,6 +525,5 @@ pub struct PullProgress {
     pub id: String,
     /// Docker's text: `Pulling fs layer`, `Downloading`, `Pull complete`, `Digest: sha256:…`, `Status: …`.
     pub status: String,
-    /// Bytes done, and total bytes.
-    pub bytes: Option<(u64, u64)>,
+    pub bytes: Option<ByteProgress>,
 }

@@ -43,8 +43,14 @@ pub struct Protection {
     /// An older copy takes over only if an operator accepts the loss.
     pub max_loss: Duration,
     pub capture: Capture,
-    /// The target and the volume whose latest backup fills this volume when it is new.
-    pub restore_from: Option<(String, String)>,
+    pub restore_from: Option<RestoreSource>,
+}
+
+/// The volume whose latest backup in a target fills another volume when that is new.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestoreSource {
+    pub target: String,
+    pub volume: String,
 }
 
 /// How a volume that is being written is read.
@@ -191,7 +197,7 @@ impl Protection {
             (RESTORE_FROM_LABEL, Value::Text(from)) => {
                 let names = from.split_once('/').filter(|(target, volume)| is_name(target) && is_name(volume));
                 let (target, volume) = names.ok_or_else(invalid)?;
-                self.restore_from = Some((target.to_owned(), volume.to_owned()));
+                self.restore_from = Some(RestoreSource { target: target.to_owned(), volume: volume.to_owned() });
             }
             _ => return Err(LabelFault::Unsupported),
         }
@@ -338,7 +344,7 @@ mod tests {
             is_automatic: true,
             max_loss: Duration::from_secs(60),
             capture: Capture { is_live: true, max_pause: Duration::from_millis(500) },
-            restore_from: Some(("far".into(), "old_db".into())),
+            restore_from: Some(RestoreSource { target: "far".into(), volume: "old_db".into() }),
         };
         assert_eq!(expected.keep.to_string(), "daily=7,weekly=4");
         assert_eq!(Protection::read(&labels(text)), Ok(expected));

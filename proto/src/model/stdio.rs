@@ -1,4 +1,4 @@
-//! The standard streams of a container.
+//! The standard streams of a container, and its terminal.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -24,6 +24,34 @@ impl<'de> Deserialize<'de> for AttachedStreams {
     }
 }
 
+/// In characters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TerminalSize {
+    pub height: u16,
+    pub width: u16,
+}
+
+/// `ConsoleSize` of the Engine API.
+impl From<[u16; 2]> for TerminalSize {
+    fn from([height, width]: [u16; 2]) -> Self {
+        Self { height, width }
+    }
+}
+
+/// The records of containers and the Engine API have it as an array.
+impl Serialize for TerminalSize {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.height, &self.width).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for TerminalSize {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (height, width) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { height, width })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -33,5 +61,12 @@ mod tests {
         let streams = AttachedStreams { stdin: true, stdout: false, stderr: false };
         assert_eq!(serde_json::to_string(&streams).unwrap(), "[true,false,false]");
         assert_eq!(serde_json::from_str::<AttachedStreams>("[true,false,false]").unwrap(), streams);
+    }
+
+    #[test]
+    fn a_size_is_stored_as_an_array_with_the_height_first() {
+        let size = TerminalSize { height: 24, width: 80 };
+        assert_eq!(serde_json::to_string(&size).unwrap(), "[24,80]");
+        assert_eq!(serde_json::from_str::<TerminalSize>("[24,80]").unwrap(), size);
     }
 }

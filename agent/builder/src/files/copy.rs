@@ -8,7 +8,9 @@ use std::path::Path;
 
 use rustix::fs::FileType;
 use skep_archive::unpack::{Decompressed, Entry, Kind, TarStream};
-use skep_archive::{ArchiveError, Extract, Limits, Node, Packer, extract, open_folder, resolve, write_changes};
+use skep_archive::{
+    ArchiveError, Extract, FileOwner, Limits, Node, Packer, extract, open_folder, resolve, write_changes,
+};
 use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::mount_namespace::MountNamespace;
 use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi, Writable};
@@ -28,7 +30,7 @@ pub struct CopyTarget {
     /// Sources go below it even if it does not exist yet.
     pub is_directory: bool,
     /// `--chown`.
-    pub owner: Option<(u32, u32)>,
+    pub owner: Option<FileOwner>,
     /// Without an owner, files keep theirs; otherwise they belong to root. Those in archives always keep it.
     pub keeps_owner: bool,
     pub mode: Option<ChangeMode>,
@@ -52,20 +54,20 @@ pub struct Copy<'a> {
 ///
 /// # Errors
 /// For names that the image does not have.
-pub fn owner(lower: &Merged, text: &str) -> Result<(u32, u32), String> {
+pub fn owner(lower: &Merged, text: &str) -> Result<FileOwner, String> {
     if let Some(numbers) = fixed_owner(text) {
         return Ok(numbers);
     }
     let accounts = Accounts::read(Path::new(&lower.root.path())).map_err(|error| error.to_string())?;
     let user = accounts.resolve(text, &[]).map_err(|error| error.to_string())?;
-    Ok((user.uid, user.gid))
+    Ok(FileOwner { uid: user.uid, gid: user.gid })
 }
 
 /// The user and group that `--chown` names in every image: numbers and `root`.
-pub fn fixed_owner(text: &str) -> Option<(u32, u32)> {
+pub fn fixed_owner(text: &str) -> Option<FileOwner> {
     let number = |part: &str| if part == "root" { Some(0) } else { part.parse().ok() };
     let (user, group) = text.split_once(':').unwrap_or((text, text));
-    Some((number(user)?, number(group)?))
+    Some(FileOwner { uid: number(user)?, gid: number(group)? })
 }
 
 /// Writes the layer of `WORKDIR`: the directories that do not exist, with those above them.
@@ -75,7 +77,7 @@ pub fn fixed_owner(text: &str) -> Option<(u32, u32)> {
 pub fn make_directories(
     lower: &Merged,
     paths: &[String],
-    owner: Option<(u32, u32)>,
+    owner: Option<FileOwner>,
     at: i64,
     out: &mut dyn Write,
 ) -> Result<(), ArchiveError> {
@@ -275,7 +277,8 @@ impl<'a, 'o> Layer<'a, 'o> {
             Err(error) if is_missing(&error) => {
                 let parent = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)];
                 let inherited = self.made.get(parent).copied().flatten();
-                let (uid, gid) = self.copy.target.owner.unwrap_or((0, inherited.unwrap_or(0)));
+                let root = FileOwner { uid: 0, gid: inherited.unwrap_or(0) };
+                let FileOwner { uid, gid } = self.copy.target.owner.unwrap_or(root);
                 let mode = match self.copy.target.mode {
                     Some(ChangeMode::Exactly(mode)) => mode & 0o777,
                     Some(ChangeMode::Steps(_)) | None => 0o755,
@@ -312,8 +315,9 @@ impl<'a, 'o> Layer<'a, 'o> {
             _ => {}
         }
         let Some(mut entry) = node.entry(path)? else { return Ok(()) };
-        if let Some(owner) = self.copy.target.owner.or((!self.copy.target.keeps_owner).then_some((0, 0))) {
-            (entry.uid, entry.gid) = owner;
+        if let Some(owner) = self.copy.target.owner.or((!self.copy.target.keeps_owner).then(FileOwner::default)) {
+            entry.uid = owner.uid;
+            entry.gid = owner.gid;
         }
         if let Some(mode) = self.copy.target.mode.as_ref()
             && entry.kind != Kind::Symlink
@@ -395,7 +399,8 @@ mod tests {
         let lower = tree(&[]);
         let from = tree(&["d/e/c", "d/x.md"]);
         let copied = |target| copied(lower.path(), from.path(), &["d/./e", "d/x.md"], target).unwrap().join("|");
-        let owned = CopyTarget { owner: Some((5, 6)), mode: Some("600".parse().unwrap()), ..to("/n/") };
+        let owned =
+            CopyTarget { owner: Some(FileOwner { uid: 5, gid: 6 }), mode: Some("600".parse().unwrap()), ..to("/n/") };
         assert_eq!(copied(owned), "n/ 600 5:6|n/c 600 5:6 d/e/c|n/x.md 600 5:6 d/x.md");
         let parents = CopyTarget { parents: true, ..to("/n/") };
         assert_eq!(copied(parents), "n/ 755 0:0|n/e/ 755 0:0|n/e/c 644 0:0 d/e/c|n/d/ 755 0:0|n/d/x.md 644 0:0 d/x.md");
@@ -423,9 +428,7 @@ mod tests {
 
     #[test]
     fn root_and_numbers_need_no_accounts() {
-        assert_eq!(
-            ["root:root", "7", "7:root", "app:7"].map(fixed_owner),
-            [Some((0, 0)), Some((7, 7)), Some((7, 0)), None]
-        );
+        let ids = |uid, gid| Some(FileOwner { uid, gid });
+        assert_eq!(["root:root", "7", "7:root", "app:7"].map(fixed_owner), [ids(0, 0), ids(7, 7), ids(7, 0), None]);
     }
 }

@@ -65,11 +65,16 @@ pub struct Entry {
 /// A background task that an operation started without waiting for it.
 pub type Background = JoinHandle<io::Result<()>>;
 
+/// Cleans up after the last run: its processes, then its files.
+pub struct RunCleanup {
+    pub processes: Background,
+    pub files: Background,
+}
+
 /// State of the current run, protected by the operation lock.
 #[derive(Default)]
 pub struct RunState {
-    /// Cleans up after the last run: its processes, then its files.
-    pub cleanup: Option<(Background, Background)>,
+    pub cleanup: Option<RunCleanup>,
     /// Unmounts the running container's file systems on the node.
     pub unmounting: Option<Background>,
     /// Reads the shim's events.

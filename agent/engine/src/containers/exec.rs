@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{ContainerStatus, ExecConfig, ExecState};
+use skep_proto::model::stdio::TerminalSize;
 use skep_shim::protocol::{Answer, Exec, Op};
 
 use super::shim::{Connection, ShimError};
@@ -113,7 +114,7 @@ impl Containers {
         exec: &str,
         detach: bool,
         tty: bool,
-        size: Option<(u16, u16)>,
+        size: Option<TerminalSize>,
     ) -> Result<Option<Attached>, ContainerError> {
         let session = self.session(exec)?;
         let entry = self.entry(session.container)?;
@@ -140,7 +141,7 @@ impl Containers {
         entry: &super::entry::Entry,
         detach: bool,
         tty: bool,
-        size: Option<(u16, u16)>,
+        size: Option<TerminalSize>,
     ) -> Result<Option<Attached>, ContainerError> {
         let config = &session.config;
         let tty = tty || config.tty;
@@ -176,7 +177,7 @@ impl Containers {
         tty: bool,
         wanted: StreamSelection,
         detach: bool,
-        size: Option<(u16, u16)>,
+        size: Option<TerminalSize>,
     ) -> Result<Exec, ContainerError> {
         let record = entry.record();
         let name = if config.user.is_empty() { &record.process.user } else { &config.user };
@@ -187,7 +188,7 @@ impl Containers {
         let invalid = |e: spec::SpecError| ContainerError::Invalid(e.to_string());
         let dir = if config.dir.is_empty() { record.process.dir.clone() } else { config.dir.clone() };
         let all = config.privileged || record.config.privileged;
-        let (rows, columns) = size.unwrap_or_default();
+        let size = size.unwrap_or_default();
         Ok(Exec {
             id: exec.to_owned(),
             args: config.command.clone(),
@@ -202,8 +203,8 @@ impl Containers {
             tty,
             stdin: wanted.stdin,
             attach: !detach,
-            rows: rows.into(),
-            columns: columns.into(),
+            rows: size.height.into(),
+            columns: size.width.into(),
             kill_on_leave: false,
         })
     }

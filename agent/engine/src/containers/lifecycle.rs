@@ -10,7 +10,7 @@ use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{ContainerConfig, ContainerStatus, NetworkMode};
 use skep_shim::protocol::{Op, Shutdown};
 
-use super::entry::{Background, Entry, RunState};
+use super::entry::{Background, Entry, RunCleanup, RunState};
 use super::etc::{default_etc, write_etc};
 use super::record::Record;
 use super::run::{self, Paths};
@@ -161,7 +161,7 @@ impl Containers {
             })
             .await
         });
-        run_state.cleanup = Some((processes, files));
+        run_state.cleanup = Some(RunCleanup { processes, files });
     }
 
     /// # Errors
@@ -249,7 +249,7 @@ impl Containers {
         entry.views.revoke();
         // A new container may use this id at once: its cgroup and directory are free when this returns. Unmounting is
         // left to the background, because it waits for the kernel.
-        let (processes, files) = run_state.cleanup.take().unzip();
+        let (processes, files) = run_state.cleanup.take().map(|cleanup| (cleanup.processes, cleanup.files)).unzip();
         if let Some(Err(error)) = join(processes).await {
             tracing::warn!(container.id = %id, %error, "ending the processes of the last run");
         }
@@ -359,7 +359,7 @@ pub(super) fn unmount_on_node(entry: &Entry, run_state: &mut RunState) {
 
 /// Waits until the last run is cleaned up.
 pub(super) async fn finish_cleanup(run_state: &mut RunState) -> std::io::Result<()> {
-    let (processes, files) = run_state.cleanup.take().unzip();
+    let (processes, files) = run_state.cleanup.take().map(|cleanup| (cleanup.processes, cleanup.files)).unzip();
     let processes = join(processes).await;
     let files = join(files).await;
     processes.unwrap_or(Ok(())).and(files.unwrap_or(Ok(())))

@@ -239,8 +239,8 @@ fn params(
         apparmor: apparmor::profile(&record.config).map_err(ContainerError::StartFailed)?,
         own_cgroup: shims.cgroup.clone().map_or_else(String::new, text),
         empty_mounts: shims.has_empty_mounts(),
-        rows: record.config.console_size.0.into(),
-        columns: record.config.console_size.1.into(),
+        rows: record.config.console_size.height.into(),
+        columns: record.config.console_size.width.into(),
         limits: limits(cgroups, &record.config)?,
         runtime: runtime.map(<[String]>::to_vec).unwrap_or_default(),
     })
@@ -339,8 +339,11 @@ fn own_limit(number: u32) -> Option<u64> {
 }
 
 /// Converts resource limits to the shim's protocol.
-pub fn rlimits(limits: BTreeMap<u32, (u64, u64)>) -> Vec<skep_shim::protocol::Rlimit> {
-    limits.into_iter().map(|(resource, (soft, hard))| skep_shim::protocol::Rlimit { resource, soft, hard }).collect()
+pub fn rlimits(limits: BTreeMap<u32, spec::ProcessLimit>) -> Vec<skep_shim::protocol::Rlimit> {
+    limits
+        .into_iter()
+        .map(|(resource, spec::ProcessLimit { soft, hard })| skep_shim::protocol::Rlimit { resource, soft, hard })
+        .collect()
 }
 
 /// The processors' thermal throttle counters, which reveal the load of other containers. Not every machine has them.

@@ -1,6 +1,7 @@
 //! `docker rmi`: decides which names and images are removed, with Docker's rules (Engine API, "Remove an image").
 
 use skep_proto::digest::Digest;
+use skep_proto::model::engine::RemovedImages;
 use skep_proto::reference::Reference;
 
 use super::Images;
@@ -31,12 +32,7 @@ impl Images {
     ///
     /// # Errors
     /// [`ImageError::NotFound`], [`ImageError::InUse`] in Docker's words.
-    pub async fn remove(
-        &self,
-        reference: &str,
-        force: bool,
-        usage: &[ImageUse],
-    ) -> Result<(Vec<String>, Vec<String>), ImageError> {
+    pub async fn remove(&self, reference: &str, force: bool, usage: &[ImageUse]) -> Result<RemovedImages, ImageError> {
         let images = self.clone();
         let reference = reference.to_owned();
         let usage = usage.to_vec();
@@ -56,7 +52,7 @@ impl Images {
             self.sweep().await?;
         }
         let untagged = removal.untagged.iter().map(Reference::familiar).collect();
-        Ok((untagged, removal.image.iter().map(Digest::to_string).collect()))
+        Ok(RemovedImages { untagged, deleted: removal.image.iter().map(Digest::to_string).collect() })
     }
 }
 

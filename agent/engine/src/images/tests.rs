@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_proto::model::Timestamp;
-use skep_proto::model::engine::ImageConfig;
+use skep_proto::model::engine::{ImageConfig, RemovedImages};
 
 use super::fixture::{Archive, Sample, World, tar_of, upload, world};
 use super::*;
@@ -201,9 +201,9 @@ async fn removing_the_last_name_removes_the_image() {
     let sample = sample();
     load(&world, &sample, &["app:1", "app:2"]).await;
     let removed = world.images.remove("app:1", false, &[]).await.unwrap();
-    assert_eq!(removed, (vec!["app:1".into()], vec![]));
+    assert_eq!(removed, RemovedImages { untagged: vec!["app:1".into()], deleted: vec![] });
     let removed = world.images.remove("app:2", false, &[]).await.unwrap();
-    assert_eq!(removed, (vec!["app:2".into()], vec![sample.id()]));
+    assert_eq!(removed, RemovedImages { untagged: vec!["app:2".into()], deleted: vec![sample.id()] });
     assert_eq!((world.count("content/blobs/sha256"), world.count("layers/sha256")), (0, 0));
     assert!(matches!(world.images.remove("app:2", true, &[]).await, Err(ImageError::NotFound(_))));
 }
@@ -245,7 +245,7 @@ async fn an_image_in_use_is_refused_in_dockers_words() {
         format!("conflict: unable to delete {short} (must be forced) - image is referenced in multiple repositories")
     );
     let removed = world.images.remove("app:1", false, &used_by(&sample, true)).await.unwrap();
-    assert_eq!(removed, (vec!["app:1".into()], vec![]), "another name is left");
+    assert_eq!(removed, RemovedImages { untagged: vec!["app:1".into()], deleted: vec![] }, "another name is left");
 }
 
 #[tokio::test]
@@ -255,7 +255,7 @@ async fn an_image_removed_by_force_is_kept_until_its_container_is_removed() {
     load(&world, &sample, &["app:1"]).await;
     let used = world.images.resolve("app:1", PullPolicy::Never, None).await.unwrap();
     let removed = world.images.remove("app:1", true, &used_by(&sample, false)).await.unwrap();
-    assert_eq!(removed.1, [sample.id()]);
+    assert_eq!(removed.deleted, [sample.id()]);
     assert_eq!(world.images.list(), []);
     assert!(used.layers.iter().all(|layer| layer.is_dir()));
 

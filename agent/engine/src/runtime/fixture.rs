@@ -1,7 +1,7 @@
 //! A container for tests.
 
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode};
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec};
 
@@ -24,7 +24,7 @@ pub fn config() -> ContainerConfig {
         attach: AttachedStreams::default(),
         log: None,
         task: None,
-        console_size: (0, 0),
+        console_size: TerminalSize::default(),
         origin: None,
         identity: None,
         volume_driver: String::new(),

@@ -173,18 +173,25 @@ pub fn parse_signal(text: &str) -> Result<i32, SpecError> {
     number.filter(|n| (1..=64).contains(n)).ok_or_else(|| SpecError::Signal(text.to_owned()))
 }
 
-/// Resource limits (soft, hard) of the container's processes, by the kernel's number. Other limits are inherited from
+/// A resource limit of setrlimit(2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProcessLimit {
+    pub soft: u64,
+    pub hard: u64,
+}
+
+/// Resource limits of the container's processes, by the kernel's number. Other limits are inherited from
 /// the daemon's unit, as with Docker.
 ///
 /// # Errors
 /// [`SpecError::Ulimit`].
-pub fn limits(ulimits: &[Ulimit]) -> Result<BTreeMap<u32, (u64, u64)>, SpecError> {
+pub fn limits(ulimits: &[Ulimit]) -> Result<BTreeMap<u32, ProcessLimit>, SpecError> {
     let mut limits = BTreeMap::new();
     for limit in ulimits {
         let at = RLIMITS.iter().position(|n| n.eq_ignore_ascii_case(&limit.name));
         let number = at.and_then(|at| u32::try_from(at).ok()).ok_or_else(|| SpecError::Ulimit(limit.name.clone()))?;
         let value = |n: i64| u64::try_from(n).unwrap_or(u64::MAX);
-        limits.insert(number, (value(limit.soft), value(limit.hard)));
+        limits.insert(number, ProcessLimit { soft: value(limit.soft), hard: value(limit.hard) });
     }
     Ok(limits)
 }
@@ -196,14 +203,14 @@ pub fn limits(ulimits: &[Ulimit]) -> Result<BTreeMap<u32, (u64, u64)>, SpecError
 /// # Errors
 /// [`SpecError::UlimitTooHigh`].
 pub fn can_be_set(
-    limits: &BTreeMap<u32, (u64, u64)>,
+    limits: &BTreeMap<u32, ProcessLimit>,
     may_raise: bool,
     own: impl Fn(u32) -> Option<u64>,
 ) -> Result<(), SpecError> {
     if may_raise {
         return Ok(());
     }
-    for (number, (_, hard)) in limits {
+    for (number, ProcessLimit { hard, .. }) in limits {
         if let Some(allowed) = own(*number).filter(|own| own < hard) {
             return Err(SpecError::UlimitTooHigh { name: RLIMITS[*number as usize], wanted: *hard, allowed });
         }
@@ -221,7 +228,7 @@ pub fn oci_spec(input: &Input<'_>) -> Result<Value, SpecError> {
     let caps = capabilities(spec, config.privileged)?;
     let rlimits: Vec<Value> = limits(&spec.ulimits)?
         .into_iter()
-        .map(|(number, (soft, hard))| {
+        .map(|(number, ProcessLimit { soft, hard })| {
             let name = format!("RLIMIT_{}", RLIMITS[number as usize].to_ascii_uppercase());
             json!({"type": name, "soft": soft, "hard": hard})
         })

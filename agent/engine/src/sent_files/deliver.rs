@@ -11,9 +11,9 @@ use skep_proto::model::sent_files::compare::{
 };
 use skep_proto::model::sent_files::{Content, Entry, EntryPair, Listing, SentPart, Tracking};
 
-use super::Scope;
 use super::disk::{Disk, FOLDER_MODE, create, find, make_folder, mode_of, set_metadata, set_mode};
 use super::record::{Record, State};
+use super::{Scope, SplitListing};
 use crate::images::SentLayers;
 
 /// Listings and decisions that a location remembers: more than a stack has revisions.
@@ -62,7 +62,7 @@ pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayers) -> io::Re
     }
     let [decision, consent] =
         [part.overwrite, part.discard].map(|one| one.filter(|one| !known.overwrites.contains(one)));
-    let (mut sent, mut others) = scope.split(record.sent(&disk)?);
+    let SplitListing { own: mut sent, mut others } = scope.split(record.sent(&disk)?);
     let new = scope.place(&layer.listing);
     let has_forgotten = part.keeps_untracked && forget_untracked(&mut sent, &new);
     let mut differences = disk.compare(&sent, &new)?;

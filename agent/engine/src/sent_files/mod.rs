@@ -42,6 +42,12 @@ pub struct Scope {
     nested: Vec<Vec<u8>>,
 }
 
+/// The entries of a listing that are within a scope, and the others.
+struct SplitListing {
+    own: Listing,
+    others: Listing,
+}
+
 impl Scope {
     /// `nested` are relative to `location`.
     ///
@@ -72,11 +78,10 @@ impl Scope {
         Listing(placed.filter(|(path, _)| self.has(path)).collect())
     }
 
-    /// Its entries, and the others.
-    fn split(&self, mut listing: Listing) -> (Listing, Listing) {
+    fn split(&self, mut listing: Listing) -> SplitListing {
         let others: Vec<_> = listing.0.keys().filter(|path| !self.has(path)).cloned().collect();
         let others = Listing(others.iter().filter_map(|path| listing.0.remove_entry(path)).collect());
-        (listing, others)
+        SplitListing { own: listing, others }
     }
 }
 
@@ -100,7 +105,7 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
     let scope = scope.without_data(&state);
     let recorded = record.sent(&disk)?;
     answer.damaged = record::damaged(&disk, &recorded)?;
-    let mut sent = scope.split(recorded).0;
+    let mut sent = scope.split(recorded).own;
     let mut new = scope.place(entries);
     if let Some((id, removed)) = base {
         let location = scope.location.as_bytes();
@@ -150,7 +155,7 @@ pub fn forget(volume: &Path, path: &str, is_data: bool) -> io::Result<()> {
     let disk = Disk::open(volume)?;
     let mut record = Record::lock(&disk)?;
     let scope = Scope::new(path, [])?;
-    let (_, others) = scope.split(record.sent(&disk)?);
+    let others = scope.split(record.sent(&disk)?).others;
     record.begin(&others)?;
     record.commit()?;
     for (location, known) in &mut record.state.locations {

@@ -15,7 +15,7 @@ use std::io::{self, Read, Write};
 
 use rustix::fs::{self, AtFlags, FileType, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_archive::Node;
 use skep_archive::remove::remove_tree_at;
 use skep_proto::model::sent_files::{Listing, MAX_LISTING_BYTES, Sample};
@@ -35,9 +35,30 @@ const MAX_BYTES: u64 = 4 * MAX_LISTING_BYTES as u64;
 #[serde(default)]
 pub struct State {
     pub locations: BTreeMap<String, Location>,
-    /// The location of a file that is being written in place, and the name of its content in the stage.
-    pub rewriting: Option<(String, String)>,
+    pub rewriting: Option<InPlaceWrite>,
     pub import: Option<Import>,
+}
+
+/// A file that is being written in place.
+#[derive(Debug, Clone)]
+pub struct InPlaceWrite {
+    pub location: String,
+    /// The name of its content in the stage.
+    pub staged: String,
+}
+
+/// The file `state` has it as an array.
+impl Serialize for InPlaceWrite {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.location, &self.staged).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for InPlaceWrite {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (location, staged) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { location, staged })
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -94,7 +115,7 @@ impl Record {
         let folder = File::from(fs::openat(&disk.root, FOLDER, flags, Mode::empty())?);
         rustix::io::retry_on_intr(|| fs::flock(&folder, FlockOperation::LockExclusive))?;
         let mut record = Self { folder, state: State::read(disk)?, is_durable: true };
-        if let Some((location, staged)) = record.state.rewriting.take() {
+        if let Some(InPlaceWrite { location, staged }) = record.state.rewriting.take() {
             let is_file = |node: &Node| node.kind() == FileType::RegularFile;
             let staged = find(&record.folder, format!("{STAGE}/{staged}").as_bytes())?.filter(is_file);
             if let Some((staged, file)) = staged.zip(disk.node(location.as_bytes())?.filter(is_file)) {
@@ -155,7 +176,7 @@ impl Record {
 
     /// Replaces the content of `file` by that of `name` in the stage. Containers that have the file mounted keep its inode.
     pub fn rewrite(&mut self, location: &str, file: &Node, stage: &Node, name: &str) -> io::Result<()> {
-        self.state.rewriting = Some((location.to_owned(), name.to_owned()));
+        self.state.rewriting = Some(InPlaceWrite { location: location.to_owned(), staged: name.to_owned() });
         self.save_state()?;
         write_in_place(&Node::open(stage, name.as_bytes())?, file)?;
         self.state.rewriting = None;

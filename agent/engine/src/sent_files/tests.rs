@@ -189,7 +189,7 @@ fn what_an_interrupted_delivery_wrote_is_not_taken_for_the_containers() {
     fs::write(format!("{}/0", stage.path()), "whole").unwrap();
     let next = listing(&[("a", "2"), ("b", "whole"), ("c", "2")]);
     record.begin(&Scope::new(CONTENT, []).unwrap().place(&next)).unwrap();
-    record.state.rewriting = Some(("content/b".into(), "0".into()));
+    record.state.rewriting = Some(super::record::InPlaceWrite { location: "content/b".into(), staged: "0".into() });
     record.save_state().unwrap();
     volume.write("a", "2");
     volume.write("b", "who");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skep_engine::containers::{ContainerError, ContainerFile, StartOptions, StreamSelection, WaitCondition};
 use skep_proto::model::engine::{ContainerStatus, ExecConfig};
+use skep_proto::model::stdio::TerminalSize;
 use skep_test_support::eventually_async;
 
 use crate::support::{Node, read, within};
@@ -137,7 +138,8 @@ async fn terminals_have_a_size_and_a_device_name() {
     node.start(id).await;
     let command = ["sh", "-c", "stty size; tty"].map(str::to_owned).to_vec();
     let exec = node.containers.exec_create(id, ExecConfig { command, tty: true, ..ExecConfig::default() }).unwrap();
-    let attached = node.containers.exec_start(&exec, false, true, Some((33, 101))).await.unwrap().unwrap();
+    let size = TerminalSize { height: 33, width: 101 };
+    let attached = node.containers.exec_start(&exec, false, true, Some(size)).await.unwrap().unwrap();
     assert_eq!(read(attached).await.0, "33 101\r\n/dev/pts/0\r\n");
     node.containers.remove(id, true).await.unwrap();
 }

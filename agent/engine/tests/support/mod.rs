@@ -14,7 +14,7 @@ use skep_engine::runtime::rootfs::OverlayApi;
 use skep_proto::model::engine::{
     ContainerConfig, ContainerRestart, ExecConfig, ImageConfig, LogQuery, NetworkMode, OutputStream,
 };
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec, Timestamp};
 use skep_test_support::TIMEOUT;
@@ -94,7 +94,7 @@ impl Node {
             attach: AttachedStreams::default(),
             log: None,
             task: None,
-            console_size: (0, 0),
+            console_size: TerminalSize::default(),
             origin: None,
             identity: None,
             volume_driver: String::new(),

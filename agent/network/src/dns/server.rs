@@ -48,12 +48,19 @@ pub struct Sockets {
     tcp: TcpListener,
 }
 
+/// The sockets of a name server, before a runtime watches them.
+#[derive(Debug)]
+pub struct BoundSockets {
+    pub udp: OwnedFd,
+    pub tcp: OwnedFd,
+}
+
 /// Opens the sockets in the calling thread's network namespace; with random ports if `ports` is `None`. The loopback
 /// link may still be down.
 ///
 /// # Errors
 /// Errors of bind(2): the ports may be in use.
-pub fn open(ports: Option<DnsPorts>) -> io::Result<(OwnedFd, OwnedFd)> {
+pub fn open(ports: Option<DnsPorts>) -> io::Result<BoundSockets> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let udp = socket_with(AddressFamily::INET, SocketType::DGRAM, flags, None)?;
     let tcp = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
@@ -64,12 +71,12 @@ pub fn open(ports: Option<DnsPorts>) -> io::Result<(OwnedFd, OwnedFd)> {
         bind(socket, &SocketAddrV4::new(ADDRESS, port.unwrap_or(0)))?;
     }
     listen(&tcp, BACKLOG)?;
-    Ok((udp, tcp))
+    Ok(BoundSockets { udp, tcp })
 }
 
 impl Sockets {
     /// Registers open sockets with the current runtime.
-    pub fn new(udp: OwnedFd, tcp: OwnedFd) -> io::Result<Self> {
+    pub fn new(BoundSockets { udp, tcp }: BoundSockets) -> io::Result<Self> {
         let udp = UdpSocket::from(udp);
         let tcp = std::net::TcpListener::from(tcp);
         udp.set_nonblocking(true)?;

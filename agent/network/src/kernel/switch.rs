@@ -20,7 +20,9 @@ use crate::netlink::{Neighbour, Requests, Rtnl, Veth, VethPeer, Vxlan};
 use crate::nft::Tables;
 use crate::plan::change::ViewChange;
 use crate::plan::encryption::{Path, remote_end};
-use crate::plan::overlay::{BRIDGE, LocalSwitch, VXLAN, changed_entries, remote_entries, switch_table};
+use crate::plan::overlay::{
+    BRIDGE, LocalSwitch, NeighbourChanges, VXLAN, changed_entries, remote_entries, switch_table,
+};
 use crate::spec::SandboxId;
 use crate::spec::Sender;
 use crate::sys::changes::ChangeListener;
@@ -370,7 +372,7 @@ impl Switch {
         let local = self.local();
         let local_switch = LocalSwitch { network: self.network, node, local: &local, ipv6: self.carries_ipv6() };
         let end = |peer: &Peer| remote_end(peer, &self.path, self.infra);
-        let (gone, new) = changed_entries(change, before, after, &local_switch, end);
+        let NeighbourChanges { gone, new } = changed_entries(change, before, after, &local_switch, end);
         let gone = gone.into_iter().filter(|entry| self.entries.contains(entry)).collect();
         let new = new.into_iter().filter(|entry| !self.entries.contains(entry)).collect();
         self.change_entries(&gone, &new)

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::dns::forward::Forwarder;
-use crate::dns::server::IDLE_TIMEOUT;
+use crate::dns::server::{BoundSockets, IDLE_TIMEOUT};
 use crate::dns::upstream::NodeServers;
 use crate::netd::protocol::{self, Reply, Request, TunnelHandoverMessage};
 use crate::netd::records::{InitialState, Records};
@@ -127,7 +127,7 @@ async fn take_over(mut stream: UnixStream) -> io::Result<(InitialState, UnixStre
         _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is not a handover")),
     };
     let mut fds = fd_passing::receive(&stream, open.len() * 2).await?.into_iter();
-    let pairs = std::iter::from_fn(|| Some((fds.next()?, fds.next()?)));
+    let pairs = std::iter::from_fn(|| Some(BoundSockets { udp: fds.next()?, tcp: fds.next()? }));
     let sockets = open.into_iter().zip(pairs).collect();
     let tunnel = match tunnel {
         None => TunnelOwner::default(),

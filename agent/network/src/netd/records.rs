@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::dns::server::BoundSockets;
 use crate::error::NetworkError;
 use crate::netd::journal::{self, Journal};
 use crate::netd::protocol::Served;
@@ -23,7 +23,7 @@ pub struct InitialState {
     pub zones: ZoneSnapshot,
     pub sandboxes: Vec<Served>,
     /// Open sockets from a predecessor.
-    pub sockets: BTreeMap<SandboxId, (OwnedFd, OwnedFd)>,
+    pub sockets: BTreeMap<SandboxId, BoundSockets>,
     /// The WireGuard link of a predecessor, if any.
     pub tunnel: TunnelOwner,
 }

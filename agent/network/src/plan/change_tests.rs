@@ -259,7 +259,8 @@ proptest! {
             }
 
             for on in 0..2u8 {
-                let (gone, new) = overlay::changed_entries(&change, &before, &after, &local_switch(on), end);
+                let overlay::NeighbourChanges { gone, new } =
+                    overlay::changed_entries(&change, &before, &after, &local_switch(on), end);
                 let held = &mut entries[usize::from(on)];
                 held.retain(|entry| !gone.contains(entry));
                 held.extend(new);

@@ -49,6 +49,11 @@ pub struct LocalSwitch<'a> {
     pub ipv6: bool,
 }
 
+pub struct NeighbourChanges {
+    pub gone: BTreeSet<Neighbour>,
+    pub new: BTreeSet<Neighbour>,
+}
+
 /// Entries to remove and to add for the changed tasks. The addresses attached on this node must be unchanged.
 pub fn changed_entries(
     change: &ViewChange<'_>,
@@ -56,14 +61,14 @@ pub fn changed_entries(
     after: &NetworkView,
     local_switch: &LocalSwitch<'_>,
     end: impl Fn(&Peer) -> Option<IpAddr>,
-) -> (BTreeSet<Neighbour>, BTreeSet<Neighbour>) {
+) -> NeighbourChanges {
     let of = |view, endpoints: Vec<&EndpointView>| -> BTreeSet<Neighbour> {
         endpoints.into_iter().flat_map(|endpoint| entries_of(endpoint, view, local_switch, &end)).collect()
     };
     let old = of(before, change.endpoints.iter().filter_map(|(old, _)| *old).collect());
     let new = of(after, change.endpoints.iter().filter_map(|(_, new)| *new).collect());
     // An address may have moved to another node.
-    (old.difference(&new).copied().collect(), new)
+    NeighbourChanges { gone: old.difference(&new).copied().collect(), new }
 }
 
 fn entries_of(

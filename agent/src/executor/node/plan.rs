@@ -11,7 +11,7 @@ use skep_proto::model::kube::details::{Folder, PodDetails};
 use skep_proto::model::kube::guest::EphemeralContainer;
 use skep_proto::model::pod::Role;
 use skep_proto::model::service::{PortConfig, PublishMode};
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::task::{NetworkAttachment, Resources};
 use skep_proto::model::{ContainerSpec, NetworkId, NodeDescription, NodeId};
 use skep_proto::template::task::TaskContext;
@@ -231,7 +231,7 @@ pub fn container_config(
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),
         origin: Some(Box::new(super::history::origin(unit, node, index))),
         identity: if index == 0 { Identity::of(&unit.spec, unit.task.slot).map(Box::new) } else { None },
-        console_size: (0, 0),
+        console_size: TerminalSize::default(),
         volume_driver: String::new(),
         posted: String::new(),
         spec,

@@ -126,7 +126,8 @@ pub async fn open(
         attach_stdin: true,
         attach_stdout: true,
         attach_stderr: true,
-        console_size: Some((size.h, size.w)).filter(|size| *size != (0, 0)),
+        console_size: Some(TerminalSize { height: size.h, width: size.w })
+            .filter(|size| *size != TerminalSize::default()),
         ..ExecConfig::default()
     };
     let (exec, Attached { input, output, .. }) = match app.observer.backend().exec(container, config).await {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use maud::{Html, html};
-use skep_observe::overview::{NodeOverview, Overview, ServiceOverview, Slot};
+use skep_observe::overview::{CpuAndMemory, NodeOverview, Overview, ServiceOverview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::doctor::{Diagnosis, Outcome};
 use skep_proto::model::role::Role;
@@ -68,7 +68,7 @@ fn slots_on<'a>(overview: &'a Overview, nodes: &[usize]) -> Vec<NodeSlots<'a>> {
 fn room(cx: &Context<'_>) -> String {
     let room = |node: &&NodeOverview| {
         let description = &node.node.description;
-        let (cpu, memory) = node.free();
+        let CpuAndMemory { nano_cpus: cpu, memory } = node.free();
         let used = cx.snapshot.loads.of_node(node.node.id).last().copied().unwrap_or_default();
         let unused_cpu = description.nano_cpus - i64::from(used.cpu) * 1_000_000;
         let unused_memory = description.memory - i64::try_from(used.memory).unwrap_or(i64::MAX);
@@ -135,9 +135,10 @@ fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
                     small { @if let Some(now) = now { (now.memory) " % of " } (bytes(positive(memory))) }
                 }
                 td {
-                    @if node.reserved == (0, 0) { span.quiet { "nothing" } } @else { (amounts(node.reserved.0, node.reserved.1)) }
+                    @if node.reserved == CpuAndMemory::default() { span.quiet { "nothing" } }
+                    @else { (amounts(node.reserved.nano_cpus, node.reserved.memory)) }
                     span.quiet.phone { " reserved" }
-                    small { (amounts(node.free().0, node.free().1)) " left" }
+                    small { (amounts(node.free().nano_cpus, node.free().memory)) " left" }
                 }
                 td { details.menu { summary { "Actions" } (action(cx, Role::Operator, label, &change, &html! {})) } }
             }

@@ -137,7 +137,7 @@ fn protection(mount: &Mount) -> String {
     let labels = mount.volume.as_ref().map(|volume| volume.labels.clone()).unwrap_or_default();
     let Protection { schedule, standbys, is_automatic, restore_from, .. } = Protection::of(&labels);
     let parts = [
-        restore_from.map(|(target, volume)| format!(", restored from {target}/{volume} if it is new")),
+        restore_from.map(|from| format!(", restored from {}/{} if it is new", from.target, from.volume)),
         (!schedule.is_empty()).then(|| format!(", backups at {schedule}")),
         (standbys > 0).then(|| format!(", {}", count(standbys, "standby"))),
         is_automatic.then(|| ", automatic failover".to_owned()),

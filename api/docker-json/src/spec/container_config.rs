@@ -365,7 +365,7 @@ mod tests {
         let config = new(request).unwrap().config;
         let mounts: Vec<_> = config.spec.mounts.iter().map(|mount| (&*mount.source, &*mount.target)).collect();
         assert_eq!(mounts, [("data", "/a/b"), ("", "/c")]);
-        assert_eq!((config.spec.dir.as_str(), config.console_size), ("/tmp", (31, 97)));
+        assert_eq!((config.spec.dir.as_str(), config.console_size), ("/tmp", [31, 97].into()));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use skep_identity::files::{ClientFiles, client_config};
+use skep_identity::files::{CertificateFiles, ClientFiles, client_config};
 
 use crate::client::{Client, Endpoint};
 
@@ -119,7 +119,7 @@ impl Connection {
                 ca.display()
             );
         }
-        Ok(ClientFiles { ca, own: has_own.then_some((cert, key)) })
+        Ok(ClientFiles { ca, own: has_own.then_some(CertificateFiles { cert, key }) })
     }
 }
 

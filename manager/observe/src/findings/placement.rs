@@ -6,7 +6,7 @@ use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 use skep_proto::model::status::{Filter, Reason, Rejections};
 
-use crate::overview::{NodeOverview, Overview, ServiceOverview};
+use crate::overview::{CpuAndMemory, NodeOverview, Overview, ServiceOverview};
 use skep_proto::quantity::{bytes, count, cpus};
 
 /// The reason in a few words, more about it in sentences, and advice.
@@ -86,11 +86,11 @@ fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> D
     let available = overview.nodes.iter().filter(|node| node.is_available());
     // By what is scarce for this service.
     let most = available.max_by_key(|node| {
-        let (cpu, memory) = node.free();
+        let CpuAndMemory { nano_cpus: cpu, memory } = node.free();
         if wanted.nano_cpus > cpu { (cpu, memory) } else { (memory, cpu) }
     });
     let largest = most.map(|node| {
-        let (cpu, memory) = node.free();
+        let CpuAndMemory { nano_cpus: cpu, memory } = node.free();
         format!(" {} has the most left: {} CPUs and {}.", node.name(), cpus(cpu), size(memory))
     });
     let mut needs = Vec::new();

@@ -6,7 +6,8 @@ use std::os::fd::OwnedFd;
 use super::layer::create;
 use super::tree::Tree;
 use super::{
-    ArchiveError, Decompressed, Extract, Kind, LimitedReader, Limits, TarStream, check_kind, clean, hard_link,
+    ArchiveError, Decompressed, Extract, FileOwner, Kind, LimitedReader, Limits, TarStream, check_kind, clean,
+    hard_link,
 };
 
 /// Unpacks an archive, compressed or not, into a directory below `root`. Links in existing paths are followed as by a
@@ -32,7 +33,7 @@ pub fn extract(
         if entries > limits.entries {
             return Err(ArchiveError::TooManyEntries { limit: limits.entries });
         }
-        if let Some((uid, gid)) = options.owner {
+        if let Some(FileOwner { uid, gid }) = options.owner {
             entry.uid = uid;
             entry.gid = gid;
         }

@@ -109,13 +109,20 @@ impl Default for Limits {
     }
 }
 
+/// The default is root.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct FileOwner {
+    pub uid: u32,
+    pub gid: u32,
+}
+
 /// Where and how an archive is unpacked.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Extract {
     /// The target directory, relative to the root and without links.
     pub target: Vec<u8>,
     /// User and group of all entries; `None` for those in the archive.
-    pub owner: Option<(u32, u32)>,
+    pub owner: Option<FileOwner>,
     /// A directory and something else must not replace each other.
     pub keep_kinds: bool,
     /// Leading parts that are taken off the paths in the archive.

@@ -4,7 +4,7 @@ use skep_proto::model::engine::{
     ContainerRestart, ContainerState, ContainerStatus, EtcFiles, ResolvedProcess, TaskOwner,
 };
 use skep_proto::model::service::Protocol;
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -40,7 +40,7 @@ pub fn config(network: NetworkMode) -> ContainerConfig {
         attach: AttachedStreams::default(),
         log: None,
         task: None,
-        console_size: (0, 0),
+        console_size: TerminalSize::default(),
         origin: None,
         identity: None,
         volume_driver: String::new(),

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use rustix::fs::{FileType, StatVfsMountFlags, fstatvfs};
 use skep_archive::{
-    self as archive, ArchiveError, Download, Extract, Limits, Node, Place, Upload, UploadReader, extract, feed,
+    self as archive, ArchiveError, Download, Extract, FileOwner, Limits, Node, Place, Upload, UploadReader, extract,
+    feed,
 };
 use skep_proto::model::ContainerId;
 use skep_proto::model::files::{Extraction, PathStat};
@@ -178,11 +179,11 @@ fn writable_directory(view: &View, path: &str) -> Result<Vec<u8>, ContainerError
     Ok(place.path)
 }
 
-fn owner(view: &View, user: &str) -> Result<(u32, u32), ContainerError> {
+fn owner(view: &View, user: &str) -> Result<FileOwner, ContainerError> {
     let accounts = Accounts::read(Path::new(&view.root.path()))
         .map_err(|e| ContainerError::internal("reading the container's users", e))?;
     let user = accounts.resolve(user, &[]).map_err(|error| ContainerError::Invalid(error.to_string()))?;
-    Ok((user.uid, user.gid))
+    Ok(FileOwner { uid: user.uid, gid: user.gid })
 }
 
 fn path_error(path: &str, error: io::Error) -> ContainerError {

@@ -16,13 +16,20 @@ pub struct Candidate<'a> {
     pub running: usize,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PartChoice {
+    /// The position among the candidates.
+    pub node: usize,
+    pub part: usize,
+}
+
 /// Chooses a node, by its position in `candidates`, and the part to request from it. `None` while no node with a part of
 /// `wanted` is free.
 ///
 /// Of the parts of a node, that which the fewest other nodes have comes first, and chance decides among equals. So nodes
 /// that fetch the same image at the same time get different parts, and then have something for each other: the node that
 /// built the image sends it little more than once.
-pub fn choose(wanted: &[usize], candidates: &[Candidate<'_>], rng: &mut impl Rng) -> Option<(usize, usize)> {
+pub fn choose(wanted: &[usize], candidates: &[Candidate<'_>], rng: &mut impl Rng) -> Option<PartChoice> {
     let mut free: Vec<usize> = (0..candidates.len()).filter(|at| candidates[*at].running < PER_NODE).collect();
     free.sort_by_key(|at| (candidates[*at].running, candidates[*at].parts.len()));
     let holders = |part: usize| candidates.iter().filter(|candidate| candidate.parts.contains(part)).count();
@@ -40,7 +47,7 @@ pub fn choose(wanted: &[usize], candidates: &[Candidate<'_>], rng: &mut impl Rng
             }
         }
         if let Some(part) = best.choose(rng) {
-            return Some((at, *part));
+            return Some(PartChoice { node: at, part: *part });
         }
     }
     None
@@ -66,8 +73,12 @@ mod tests {
         let some = set(&[0, 1, 2]);
         let candidates =
             |first, second| [Candidate { parts: &whole, running: first }, Candidate { parts: &some, running: second }];
-        assert_eq!(choose(&[0, 1, 5], &candidates(0, 2), &mut rng), Some((0, 5)));
-        assert_eq!(choose(&[0, 5], &candidates(0, 0), &mut rng), Some((1, 0)), "from the node that has less");
+        assert_eq!(choose(&[0, 1, 5], &candidates(0, 2), &mut rng), Some(PartChoice { node: 0, part: 5 }));
+        assert_eq!(
+            choose(&[0, 5], &candidates(0, 0), &mut rng),
+            Some(PartChoice { node: 1, part: 0 }),
+            "from the node that has less"
+        );
         assert_eq!(choose(&[5], &candidates(2, 0), &mut rng), None, "a busy node is not asked");
         assert_eq!(choose(&[], &candidates(0, 0), &mut rng), None);
     }
@@ -95,7 +106,7 @@ mod tests {
                     let busy = |other: usize| if line[other] == 0 { PER_NODE } else { 0 };
                     let candidates: Vec<_> =
                         others.iter().map(|o| Candidate { parts: &known[*o], running: busy(*o) }).collect();
-                    if let Some((at, part)) = choose(&wanted, &candidates, &mut rng) {
+                    if let Some(PartChoice { node: at, part }) = choose(&wanted, &candidates, &mut rng) {
                         line[others[at]] -= 1;
                         sent[others[at]] += 1;
                         here.insert(part);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::PeerNode;
 use super::arriving::ArrivingBlob;
-use super::choose::{Candidate, choose};
+use super::choose::{Candidate, PartChoice, choose};
 use super::parts::{self, PartSet};
 use super::sharing::Arriving;
 use crate::images::Images;
@@ -163,7 +163,7 @@ impl Swarm {
             }
             let candidates: Vec<Candidate<'_>> =
                 self.peers.iter().map(|peer| Candidate { parts: &peer.parts, running: peer.running }).collect();
-            let Some((at, part)) = choose(&wanted, &candidates, &mut self.rng) else { return };
+            let Some(PartChoice { node: at, part }) = choose(&wanted, &candidates, &mut self.rng) else { return };
             self.requested.insert(part, now);
             self.peers[at].running += 1;
             let node = self.peers[at].node.clone();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
-use skep_proto::model::engine::PullProgress;
+use skep_proto::model::engine::{ByteProgress, PullProgress};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -66,7 +66,7 @@ impl<T: From<PullProgress> + Send + 'static> Reporter<T> {
                 return;
             }
             *last = Some(now);
-            let bytes = Some((so_far.min(total), total));
+            let bytes = Some(ByteProgress { done: so_far.min(total), total });
             let _ = lines.try_send(Ok(PullProgress { id: id.clone(), status: status.into(), bytes }.into()));
         }
     }

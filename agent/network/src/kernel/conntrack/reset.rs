@@ -49,8 +49,8 @@ impl Sockets {
             tracked.iter().filter_map(|one| ends_if_answered_by(one.get(4..)?, dead)).collect();
         for (family, id) in all.iter().filter_map(|message| Some((*message.first()?, message.get(4..)?.first_chunk()?)))
         {
-            let (local, remote) = ends(family, id);
-            if dead.contains(&remote.ip()) || translated.contains(&(local, remote)) {
+            let ends = ends(family, id);
+            if dead.contains(&ends.remote.ip()) || translated.contains(&ends) {
                 let mut errors = self.open.request(&request(DESTROY, 0, family, id))?.errors.into_iter();
                 // It may have been closed since.
                 let is_gone = |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESTALE));
@@ -68,8 +68,14 @@ fn request(kind: u16, flags: u16, family: u8, id: &SocketId) -> Vec<u8> {
     [&head[..], &[family, TCP, 0, 0], &ESTABLISHED.to_ne_bytes(), id].concat()
 }
 
-/// The local and the remote end. An IPv6 socket may have IPv4 peers.
-fn ends(family: u8, id: &SocketId) -> (SocketAddr, SocketAddr) {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ConnectionEnds {
+    local: SocketAddr,
+    remote: SocketAddr,
+}
+
+/// An IPv6 socket may have IPv4 peers.
+fn ends(family: u8, id: &SocketId) -> ConnectionEnds {
     let end = |port: usize, at: usize| {
         let address = if family == Ip::V4.family() as u8 {
             IpAddr::V4(Ipv4Addr::from(std::array::from_fn::<u8, 4, _>(|index| id[at + index])))
@@ -78,16 +84,17 @@ fn ends(family: u8, id: &SocketId) -> (SocketAddr, SocketAddr) {
         };
         SocketAddr::new(address, u16::from_be_bytes([id[port], id[port + 1]]))
     };
-    (end(0, 4), end(2, 20))
+    ConnectionEnds { local: end(0, 4), remote: end(2, 20) }
 }
 
 /// The ends of a tracked TCP connection as its client sees them, if one of these addresses answers it.
-fn ends_if_answered_by(connection: &[u8], addresses: &BTreeSet<IpAddr>) -> Option<(SocketAddr, SocketAddr)> {
+fn ends_if_answered_by(connection: &[u8], addresses: &BTreeSet<IpAddr>) -> Option<ConnectionEnds> {
     let original = find(connection, TUPLE_ORIGINAL)?;
     let back = tuple(find(connection, TUPLE_REPLY)?)?;
     let there = tuple(original)?;
     let protocol = find(original, 2)?;
     let port = |kind| Some(u16::from_be_bytes(find(protocol, kind)?.try_into().ok()?));
-    let ends = (SocketAddr::new(there.source, port(2)?), SocketAddr::new(there.destination, port(3)?));
-    (addresses.contains(&back.source) && find(protocol, 1)? == [TCP]).then_some(ends)
+    let local = SocketAddr::new(there.source, port(2)?);
+    let remote = SocketAddr::new(there.destination, port(3)?);
+    (addresses.contains(&back.source) && find(protocol, 1)? == [TCP]).then_some(ConnectionEnds { local, remote })
 }

@@ -70,6 +70,13 @@ impl NodeNetwork {
     }
 }
 
+struct BothAttempts {
+    /// From the sandbox to the outside.
+    out: Attempt,
+    /// From the outside to the sandbox's published port.
+    published: Attempt,
+}
+
 impl Inner {
     fn try_connectivity(&self, sandbox: &Sandbox) -> Result<Connectivity, NetworkError> {
         // One check at a time, because all use the same link, and none while firewall rules change.
@@ -83,15 +90,10 @@ impl Inner {
         removed?;
         let firewall_error = firewalls.failure().map(str::to_owned);
         let links = format!("{}-*", self.config.prefix);
-        tried.map(|(out, published)| Connectivity { out, published, firewall_error, links })
+        tried.map(|BothAttempts { out, published }| Connectivity { out, published, firewall_error, links })
     }
 
-    fn try_from(
-        &self,
-        file: &std::path::Path,
-        link: &str,
-        sandbox: &Sandbox,
-    ) -> Result<(Attempt, Attempt), NetworkError> {
+    fn try_from(&self, file: &std::path::Path, link: &str, sandbox: &Sandbox) -> Result<BothAttempts, NetworkError> {
         let outside = Netns::create(file).step("make a namespace")?;
         let mut node = Rtnl::open(&self.netns).step("open rtnetlink")?;
         let peer = VethPeer { name: LINK, mac: Mac::GATEWAY, mtu: 1500, netns: outside.raw_fd() };
@@ -121,7 +123,10 @@ impl Inner {
             let dropped = if failure.is_some() { traced } else { None };
             Attempt { failure, dropped }
         };
-        Ok((attempt(&inside, OUTSIDE_ADDRESS, outer), attempt(&outside, NODE_ADDRESS, published)))
+        Ok(BothAttempts {
+            out: attempt(&inside, OUTSIDE_ADDRESS, outer),
+            published: attempt(&outside, NODE_ADDRESS, published),
+        })
     }
 }
 

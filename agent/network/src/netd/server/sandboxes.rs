@@ -1,13 +1,12 @@
 //! The served sandboxes: their sockets, and their ports, which stay the same.
 
 use std::io;
-use std::os::fd::OwnedFd;
 
 use skep_proto::chain;
 
 use super::relay::Relay;
 use super::{NetdServer, write};
-use crate::dns::server::{Server, Settings, Sockets, open};
+use crate::dns::server::{BoundSockets, Server, Settings, Sockets, open};
 use crate::netd::NetdError;
 use crate::netd::SandboxDns;
 use crate::netd::protocol::Served;
@@ -70,20 +69,19 @@ impl NetdServer {
         let path = dns.netns.clone();
         let opened = skep_io::task::spawn_blocking(move || {
             let netns = Netns::open(&path)?;
-            let (udp, tcp) = netns.enter(|| open(ports))??;
-            Ok::<_, io::Error>((identity(&netns)?, udp, tcp))
+            let sockets = netns.enter(|| open(ports))??;
+            Ok::<_, io::Error>((identity(&netns)?, sockets))
         });
-        let (netns, udp, tcp) = opened.await.map_err(io::Error::other)??;
-        self.serve(dns, netns, udp, tcp)
+        let (netns, sockets) = opened.await.map_err(io::Error::other)??;
+        self.serve(dns, netns, sockets)
     }
 
-    pub(super) fn adopt(&self, dns: &SandboxDns, pair: (OwnedFd, OwnedFd)) -> io::Result<Open> {
-        let (udp, tcp) = pair;
-        self.serve(dns, identity(&Netns::open(&dns.netns)?)?, udp, tcp)
+    pub(super) fn adopt(&self, dns: &SandboxDns, sockets: BoundSockets) -> io::Result<Open> {
+        self.serve(dns, identity(&Netns::open(&dns.netns)?)?, sockets)
     }
 
-    fn serve(&self, dns: &SandboxDns, netns: NetnsIdentity, udp: OwnedFd, tcp: OwnedFd) -> io::Result<Open> {
-        let sockets = Sockets::new(udp, tcp)?;
+    fn serve(&self, dns: &SandboxDns, netns: NetnsIdentity, sockets: BoundSockets) -> io::Result<Open> {
+        let sockets = Sockets::new(sockets)?;
         let server =
             Server::start(sockets, settings(dns), self.zones.subscribe(), self.forwarder.clone(), &self.tasks)?;
         // It shares the number of the name server's port, which the daemon knows, and which stays the same.

@@ -9,6 +9,7 @@
 //! The container runs while there is no reason. After SIGKILL any reason means that all its processes are killed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 /// Past spans that are remembered. A probe overlaps with only a few.
@@ -35,7 +36,7 @@ pub struct Reasons {
     /// Since when a freeze or an expired lease applies.
     frozen_since: Option<Duration>,
     /// Earlier such spans, oldest first.
-    spans: VecDeque<(Duration, Duration)>,
+    spans: VecDeque<Range<Duration>>,
 }
 
 impl Reasons {
@@ -117,8 +118,8 @@ impl Reasons {
 
     /// For how long after `since` a freeze or an expired lease applied.
     pub fn frozen_for(&self, since: Duration) -> Duration {
-        let spans = self.spans.iter().copied().chain(self.frozen_since.map(|from| (from, self.now)));
-        spans.map(|(from, to)| to.saturating_sub(from.max(since))).sum()
+        let spans = self.spans.iter().cloned().chain(self.frozen_since.map(|from| from..self.now));
+        spans.map(|span| span.end.saturating_sub(span.start.max(since))).sum()
     }
 
     fn record(&mut self) {
@@ -128,7 +129,7 @@ impl Reasons {
             if self.spans.len() == MAX_SPANS {
                 self.spans.pop_front();
             }
-            self.spans.push_back((from, self.now));
+            self.spans.push_back(from..self.now);
         }
     }
 }

@@ -24,7 +24,7 @@ use skep_docker_json::types::container::Config;
 use skep_docker_json::types::image as json;
 use skep_proto::glob::Glob;
 use skep_proto::model::Timestamp;
-use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
+use skep_proto::model::engine::{ByteProgress, Image, ImageConfig, PullProgress};
 use skep_proto::platform::ImagePlatform;
 use skep_proto::reference::Parts;
 use skep_proto::reference::{familiar, is_builtin, with_default_tag};
@@ -297,7 +297,7 @@ pub(crate) fn show_progress(progress: Result<PullProgress, EngineError>) -> json
     match progress {
         Ok(PullProgress { id, status, bytes }) => json::Progress {
             progress_detail: match bytes {
-                Some((current, total)) => Some(json::ProgressDetail { current, total }),
+                Some(ByteProgress { done, total }) => Some(json::ProgressDetail { current: done, total }),
                 // Progress of a layer has a detail even when it is empty; that of the whole image has none.
                 None if !id.is_empty() && !status.starts_with("Pulling from") => {
                     Some(json::ProgressDetail { current: 0, total: 0 })
@@ -382,9 +382,9 @@ async fn prune(
         for name in names {
             // The engine refuses to remove an image that is in use. A repository's last tag takes its digests
             // with it.
-            let Ok((untagged, gone)) = app.engine().remove_image(&name, false).await else { continue };
-            deleted.extend(untagged.into_iter().map(json::ImageDeleted::Untagged));
-            deleted.extend(gone.into_iter().map(json::ImageDeleted::Deleted));
+            let Ok(removed) = app.engine().remove_image(&name, false).await else { continue };
+            deleted.extend(removed.untagged.into_iter().map(json::ImageDeleted::Untagged));
+            deleted.extend(removed.deleted.into_iter().map(json::ImageDeleted::Deleted));
         }
     }
     Ok(axum::Json(json::ImagesPruned {

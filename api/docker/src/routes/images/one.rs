@@ -6,6 +6,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde::Deserialize;
 use skep_docker_json::spec::history;
 use skep_docker_json::types::image as json;
+use skep_proto::model::engine::RemovedImages;
 
 use super::transfer::{self, check_platform};
 use crate::api_version::page_not_found;
@@ -98,7 +99,7 @@ async fn tag(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiE
 ///
 /// Query: `force`, `noprune`.
 async fn remove(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
-    let (untagged, deleted) = app.engine().remove_image(name, query.force.0).await?;
+    let RemovedImages { untagged, deleted } = app.engine().remove_image(name, query.force.0).await?;
     let untagged = untagged.into_iter().map(json::ImageDeleted::Untagged);
     let lines: Vec<_> = untagged.chain(deleted.into_iter().map(json::ImageDeleted::Deleted)).collect();
     Ok(axum::Json(lines).into_response())

@@ -15,7 +15,7 @@ use skep_backend::EngineError;
 use skep_backend::image_transfer::{Archive, RemoteArchive};
 use skep_docker_json::types::image as json;
 use skep_proto::model::container::RegistryAuth;
-use skep_proto::model::engine::{Image, PullProgress};
+use skep_proto::model::engine::{ByteProgress, Image, PullProgress};
 use skep_proto::model::image_transfer::{FoundRepository, PushProgress};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -234,7 +234,7 @@ fn import_download(app: App, mut query: CreateQuery, archive: RemoteArchive) -> 
     let mut read = 0;
     let content = content.inspect(move |chunk| {
         read += chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
-        let bytes = Some((read, size.unwrap_or(read)));
+        let bytes = Some(ByteProgress { done: read, total: size.unwrap_or(read) });
         // Full when the client is slow.
         let _ =
             progress.try_send(show_progress(Ok(PullProgress { id: String::new(), status: "Importing".into(), bytes })));

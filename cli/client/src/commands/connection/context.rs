@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
-use skep_identity::files::ClientFiles;
+use skep_identity::files::{CertificateFiles, ClientFiles};
 use skep_proto::command_line::quote;
 
 /// In a context's description, the addresses of all managers follow this. The docker CLI can set no other free text.
@@ -42,7 +42,7 @@ pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {
     let existing = |name: &str| -> Option<PathBuf> { Some(files.join(name)).filter(|path| path.exists()) };
     let skips = endpoint["SkipTLSVerify"].as_bool().unwrap_or(false);
     let ca = if skips { None } else { existing("ca.pem") };
-    let own = existing("cert.pem").zip(existing("key.pem"));
+    let own = existing("cert.pem").zip(existing("key.pem")).map(|(cert, key)| CertificateFiles { cert, key });
     ensure!(
         ca.is_some() || own.is_none() || skips,
         "context {name:?} has a certificate but no authority to verify the daemon: add ca=FILE to its --docker"

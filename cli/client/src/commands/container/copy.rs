@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 #[cfg(not(target_os = "linux"))]
 use skep_archive::unpack::extract_own as extract;
-use skep_archive::{self as archive, Extract, Node, Upload, UploadReader};
+use skep_archive::{self as archive, Extract, FileOwner, Node, Upload, UploadReader};
 use skep_docker_json::spec::files::{DIRECTORY, SYMLINK, TYPE, read_stat};
 use skep_docker_json::types::files::PathStat;
 use skep_proto::model::stack::files::IN_USE_HEADER;
@@ -131,7 +131,7 @@ pub async fn download(
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
     let is_content = !target.is_empty();
-    let options = Extract { target, owner: Some((uid, gid)), keep_kinds: true, strip, is_content };
+    let options = Extract { target, owner: Some(FileOwner { uid, gid }), keep_kinds: true, strip, is_content };
     ensure!(Path::new(&dir).is_dir(), "{dir} is no directory");
     let body: Upload = response.into_body().into_data_stream().map_err(std::io::Error::other).boxed();
     let unpack = |reader: UploadReader| {

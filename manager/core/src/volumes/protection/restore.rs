@@ -2,7 +2,7 @@
 
 use rand::Rng;
 use skep_proto::model::backup::{RepositoryAccess, repository_of};
-use skep_proto::model::protection::{Protection, is_name};
+use skep_proto::model::protection::{Protection, RestoreSource, is_name};
 use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, Timestamp, VolumeId};
@@ -173,7 +173,7 @@ fn first_missing(
 ) -> Option<Change> {
     let state = round.state;
     let volumes = mounts::of_slot(&service.spec.task, service, slot);
-    let (name, (target, volume)) = volumes.iter().find_map(|volume| {
+    let (name, RestoreSource { target, volume }) = volumes.iter().find_map(|volume| {
         let from = Protection::of(&volume.labels).restore_from?;
         // A corrected label must not wait until the failure is forgotten.
         let is_outdated = |record: &&std::sync::Arc<ClusterVolume>| {

@@ -10,7 +10,7 @@ use skep_manager::Manager;
 use skep_manager::store::{Group, Proposals, Propose};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, TaskOwner};
 use skep_proto::model::status::Reason;
-use skep_proto::model::stdio::AttachedStreams;
+use skep_proto::model::stdio::{AttachedStreams, TerminalSize};
 use skep_proto::model::{ContainerId, NodeId, Task, TaskState, TaskStatus};
 
 use crate::fake::engine::{FakeEngine, run_task_container};
@@ -76,7 +76,7 @@ fn container(task: &Task, node: NodeId) -> ContainerConfig {
         attach: AttachedStreams { stdin: false, stdout: true, stderr: true },
         log: None,
         task: task.service.map(|service| TaskOwner { task: task.id, service, node }),
-        console_size: (0, 0),
+        console_size: TerminalSize::default(),
         origin: None,
         identity: None,
         volume_driver: String::new(),

@@ -5,7 +5,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use skep_backend::EngineError;
 use skep_backend::engine::{Distribution, ImageDocument};
 use skep_backend::image_transfer::{Archive, RemoteArchive};
-use skep_proto::model::engine::{Image, PullProgress};
+use skep_proto::model::engine::{ByteProgress, Image, PullProgress, RemovedImages};
 use skep_proto::model::image_transfer::{FoundRepository, PushProgress, PushedTag};
 use skep_proto::platform::ImagePlatform;
 
@@ -89,7 +89,7 @@ impl FakeEngine {
         let lines = vec![
             line("", format!("The push refers to repository [{reference}]"), None),
             line("2e51e1788401", "Preparing".into(), None),
-            line("2e51e1788401", "Pushing".into(), Some((1, 2))),
+            line("2e51e1788401", "Pushing".into(), Some(ByteProgress { done: 1, total: 2 })),
             Ok(PushProgress::Pushed(PushedTag { tag: "2".into(), digest: DIGEST.into(), size: 527 })),
         ];
         Ok(futures_util::stream::iter(lines).boxed())
@@ -118,12 +118,12 @@ impl FakeEngine {
         Ok(())
     }
 
-    pub(super) async fn remove_image(&self, reference: &str) -> Result<(Vec<String>, Vec<String>), EngineError> {
+    pub(super) async fn remove_image(&self, reference: &str) -> Result<RemovedImages, EngineError> {
         let id = self.image(reference).await?.id;
         let mut state = self.state.lock();
         let image = state.images.iter_mut().find(|i| i.id == id).unwrap();
         image.tags.retain(|t| t != reference);
-        Ok((vec![reference.to_owned()], Vec::new()))
+        Ok(RemovedImages { untagged: vec![reference.to_owned()], deleted: Vec::new() })
     }
 
     pub(super) async fn login(&self, username: &str, password: &str) -> Result<String, EngineError> {

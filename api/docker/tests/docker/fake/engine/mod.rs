@@ -28,7 +28,7 @@ use skep_proto::model::cgroup::ContainerUpdate;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint,
-    PullProgress, Volume,
+    PullProgress, RemovedImages, Volume,
 };
 use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::image_transfer::{FoundRepository, PushProgress};
@@ -297,7 +297,7 @@ impl Engine for FakeEngine {
         self.tag(reference, name).await
     }
 
-    async fn remove_image(&self, reference: &str, _: bool) -> Result<(Vec<String>, Vec<String>), EngineError> {
+    async fn remove_image(&self, reference: &str, _: bool) -> Result<RemovedImages, EngineError> {
         self.remove_image(reference).await
     }
 
