@@ -15,7 +15,7 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{
     Container, ContainerConfig, ExecConfig, ExecState, Image, LocalNetwork, LogLine, LogQuery, NetworkEndpoint, Output,
-    PullProgress, Volume,
+    PullProgress, RemovedImages, Volume,
 };
 use skep_proto::model::files::{Commit, Extraction, FileChange, PathStat};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch};
@@ -25,10 +25,12 @@ use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::sent_files::{Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::stack::files::{FileCall, FileEntry};
 use skep_proto::model::stats::Measured;
+pub use skep_proto::model::stdio::TerminalSize;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, Labels, Network, Timestamp};
+use skep_proto::platform::ImagePlatform;
 
 use super::build::Builder;
 use super::events::EventFeed;
@@ -267,9 +269,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Records that a stack uses these images, so that they are removed once it has left them behind.
     async fn mark_stack_images(&self, _stack: &str, _references: Vec<String>) {}
     async fn tag(&self, reference: &Reference, name: &str) -> Result<(), EngineError>;
-    /// Removes a name, and the image with its last name. Returns (untagged names, deleted ids).
-    async fn remove_image(&self, reference: &Reference, force: bool)
-    -> Result<(Vec<String>, Vec<String>), EngineError>;
+    /// Removes a name, and the image with its last name.
+    async fn remove_image(&self, reference: &Reference, force: bool) -> Result<RemovedImages, EngineError>;
     /// Checks credentials with a registry; returns Docker's status line.
     async fn login(
         &self,
@@ -383,14 +384,20 @@ pub enum FileAnswer {
 
 pub type LogBatches = BoxStream<'static, std::io::Result<LogBatch>>;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ContainerCounts {
+    pub running: u64,
+    pub paused: u64,
+    pub stopped: u64,
+}
+
 /// What `docker info` shows of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EngineInfo {
     /// Stable id of this engine.
     pub id: String,
     pub name: String,
-    /// (running, paused, stopped).
-    pub containers: (u64, u64, u64),
+    pub containers: ContainerCounts,
     pub images: u64,
     pub cpus: u64,
     /// In bytes.
@@ -428,8 +435,10 @@ pub struct EngineInfo {
     pub warnings: Vec<String>,
     pub labels: Labels,
     pub now: Timestamp,
-    /// (open file descriptors, threads) of the daemon.
-    pub usage: (u64, u64),
+    /// File descriptors of the daemon.
+    pub open_files: u64,
+    /// Threads of the daemon.
+    pub threads: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -463,13 +472,6 @@ pub struct Attached {
     pub output: BoxStream<'static, std::io::Result<Output>>,
 }
 
-/// In characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct TerminalSize {
-    pub height: u16,
-    pub width: u16,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NewVolume {
     /// Empty for a random name.
@@ -497,8 +499,7 @@ pub struct Distribution {
     pub media_type: String,
     /// In bytes.
     pub size: u64,
-    /// (architecture, os, variant).
-    pub platforms: Vec<(String, String, String)>,
+    pub platforms: Vec<ImagePlatform>,
 }
 
 /// Why the engine refuses or fails. Clients match some of these texts: those keep Docker's words.

@@ -56,8 +56,8 @@ impl Volume {
         let listing = listing(files);
         fs::create_dir(layer.path().join("files")).unwrap();
         fs::write(layer.path().join("listing"), listing.encode()).unwrap();
-        for (position, (path, ..)) in listing.files().enumerate() {
-            let (_, text) = files.iter().find(|(own, _)| own.as_bytes() == path).unwrap();
+        for (position, file) in listing.files().enumerate() {
+            let (_, text) = files.iter().find(|(own, _)| own.as_bytes() == file.path).unwrap();
             fs::write(layer.path().join(format!("files/{position}")), text).unwrap();
         }
         let part = SentPart { listing: listing.id().to_string(), ..SentPart::default() };
@@ -189,7 +189,7 @@ fn what_an_interrupted_delivery_wrote_is_not_taken_for_the_containers() {
     fs::write(format!("{}/0", stage.path()), "whole").unwrap();
     let next = listing(&[("a", "2"), ("b", "whole"), ("c", "2")]);
     record.begin(&Scope::new(CONTENT, []).unwrap().place(&next)).unwrap();
-    record.state.rewriting = Some(("content/b".into(), "0".into()));
+    record.state.rewriting = Some(super::record::InPlaceWrite { location: "content/b".into(), staged: "0".into() });
     record.save_state().unwrap();
     volume.write("a", "2");
     volume.write("b", "who");
