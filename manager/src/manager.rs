@@ -203,14 +203,8 @@ impl Manager {
         let (leadership_tx, leadership) = watch::channel(Leadership::Following { leader: None });
         parts.spawn(erase(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone())));
         let others = Arc::new(Links::new(connector.clone(), ways.tunnel));
-        let dispatcher = Dispatcher::new(
-            Arc::clone(&store),
-            Arc::clone(&proposer),
-            leadership,
-            Arc::clone(&others) as Arc<_>,
-            timing,
-            clocks.clone(),
-        );
+        let dispatcher =
+            Dispatcher::new(store.clone(), proposer.clone(), leadership, others.clone(), timing, clocks.clone());
         let dispatcher = Arc::new(dispatcher);
         let relay = Arc::new(Relay::new(Arc::clone(&dispatcher), others));
         let (_, own_address) = watch::channel(config.advertise);

@@ -25,7 +25,7 @@ pub struct OpenImages {
     earlier: BTreeMap<ServiceTag, String>,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ServiceTag {
     service: String,
     tag: String,
@@ -178,7 +178,8 @@ mod tests {
         cluster.remove_services();
         assert!(earlier_pins(&request, &Unpacked::default(), &cluster.state(), &local("x:1@sha256:b")).is_empty());
         let found = earlier_pins(&request, &Unpacked::default(), &cluster.state(), &local(&pinned));
-        assert_eq!(found, BTreeMap::from([(("demo_web".to_owned(), full_image("x:1")), pinned)]));
+        let key = ServiceTag { service: "demo_web".to_owned(), tag: full_image("x:1") };
+        assert_eq!(found, BTreeMap::from([(key, pinned)]));
     }
 
     #[test]

@@ -220,10 +220,11 @@ mod tests {
         let port = ListenPort { protocol: Protocol::Udp, number: 53, address: Some([192, 0, 2, 1].into()) };
         let tasks = PersistedTasks { target: 5353, tasks: vec![task], twins: Vec::new() };
         let values = (port.protocol, port.number, port.address, 5353_u16, vec![task], Vec::<Ipv4Addr>::new());
-        assert_eq!(
-            postcard::to_extend(&(port, tasks), Vec::new()).unwrap(),
-            postcard::to_extend(&values, Vec::new()).unwrap()
-        );
+        let mut of_structs = Vec::new();
+        postcard::to_extend(&(port, tasks), &mut of_structs).unwrap();
+        let mut of_values = Vec::new();
+        postcard::to_extend(&values, &mut of_values).unwrap();
+        assert_eq!(of_structs, of_values);
     }
 
     #[test]

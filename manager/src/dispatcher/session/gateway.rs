@@ -120,7 +120,7 @@ impl SentGateway {
             let sent = (document.name().to_owned(), document.meta.version.0);
             // The node keeps its certificate if the record cannot be read.
             if self.certificates.get(&id) != Some(&sent)
-                && let Ok(certificate) = orders::certificate(&document)
+                && let Ok(certificate) = orders::certificate(document)
             {
                 puts.push(GatewayChange::PutCertificate(Arc::new(certificate)));
                 self.certificates.insert(id, sent);
