@@ -8,7 +8,7 @@ use axum::{Json, Router};
 use http::StatusCode;
 use skep_docker::error::ApiError;
 use skep_docker::extract;
-use skep_stack::previews::{self, Listing, SettingsChange};
+use skep_stack::previews::{self, Listing, PreviewsChange};
 
 use crate::state::App;
 
@@ -30,7 +30,7 @@ async fn list(app: App, Path(project): Path<String>) -> Result<Json<Listing>, Ap
 async fn configure(
     app: App,
     Path(project): Path<String>,
-    extract::Json(change): extract::Json<SettingsChange>,
+    extract::Json(change): extract::Json<PreviewsChange>,
 ) -> Result<StatusCode, ApiError> {
     previews::configure(&*app.control()?, &project, &change).await?;
     Ok(StatusCode::NO_CONTENT)

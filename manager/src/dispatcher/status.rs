@@ -17,8 +17,8 @@ use crate::store::State;
 
 /// How long a transient state is held back.
 pub const TRANSIENT_DELAY: Duration = Duration::from_secs(1);
-/// Statuses in one proposal at most.
-pub const BATCH: usize = 500;
+/// Statuses in one proposal at most. Its entry keeps room for a mesh address after the last one.
+pub const BATCH: usize = crate::store::MAX_ENTRY_CHANGES - 1;
 /// Time between two proposals, in which statuses are collected. The first status after a pause is proposed at once.
 pub const COLLECT_TIME: Duration = Duration::from_millis(10);
 

@@ -91,6 +91,7 @@ impl Cluster {
         let input = Input { name: file.into(), text: text.into(), directory: "/".into() };
         let options = Options {
             stack: Some(self.stack.into()),
+            directory: "/".into(),
             env_files: Some(Vec::new()),
             environment: [("KEY".into(), "sesame".into())].into(),
             ..Options::default()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::kube::namespace::{self, Policy, PolicyPeer, PolicyPort, PolicyRule};
+use skep_proto::model::kube::namespace::{self, NetworkPolicy, PolicyPeer, PolicyPort, PolicyRule};
 use skep_proto::model::route::RouteAddress;
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
@@ -124,7 +124,7 @@ struct PublishedPort<'a> {
 
 impl Built<'_> {
     /// Those that select its pods.
-    fn policies(&self) -> impl Iterator<Item = &(Meta, Policy)> {
+    fn policies(&self) -> impl Iterator<Item = &(Meta, NetworkPolicy)> {
         self.objects.policies.iter().filter(|(meta, policy)| {
             meta.namespace == self.workload.meta.namespace && policy.pods.matches(&self.pods.labels)
         })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
 use skep_proto::model::kube::backends::Frontend;
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::kube::namespace::{self, KubeService, Policy, PolicyPeer};
+use skep_proto::model::kube::namespace::{self, KubeService, NetworkPolicy, PolicyPeer};
 
 use super::frontends::Frontends;
 use super::object::Objects;
@@ -122,7 +122,7 @@ pub fn applied(
     all
 }
 
-fn with_cluster_names(mut policy: Policy, objects: &Objects, stack: &str) -> Policy {
+fn with_cluster_names(mut policy: NetworkPolicy, objects: &Objects, stack: &str) -> NetworkPolicy {
     let rules = policy.ingress.iter_mut().chain(&mut policy.egress).flatten();
     for peer in rules.flat_map(|rule| &mut rule.peers) {
         let PolicyPeer::Pods { namespaces: Some(selector), .. } = peer else { continue };

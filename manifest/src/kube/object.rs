@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use skep_proto::model::kube::namespace::{Policy, dns_label};
+use skep_proto::model::kube::namespace::{NetworkPolicy, dns_label};
 use skep_proto::model::{FileKind, Labels};
 
 use super::claim::{self, Claim};
@@ -32,7 +32,7 @@ pub struct Objects {
     pub namespace_labels: BTreeMap<String, Labels>,
     /// The `spec` of PersistentVolumes by name.
     pub persistent_volumes: BTreeMap<String, Rc<Node>>,
-    pub policies: Vec<(meta::Meta, Policy)>,
+    pub policies: Vec<(meta::Meta, NetworkPolicy)>,
     /// In the order of the files.
     pub services: Vec<Service>,
     /// In the order of the files.

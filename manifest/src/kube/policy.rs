@@ -1,7 +1,7 @@
 //! `networking.k8s.io/v1` NetworkPolicy.
 
 use ipnet::IpNet;
-use skep_proto::model::kube::namespace::{Policy, PolicyPeer, PolicyPort, PolicyRule, TargetPort};
+use skep_proto::model::kube::namespace::{NetworkPolicy, PolicyPeer, PolicyPort, PolicyRule, TargetPort};
 use skep_proto::model::service::Protocol;
 
 use super::service::{port_number, read_target};
@@ -13,8 +13,8 @@ use crate::yaml::Node;
 /// Peers, with their exceptions, times ports, in all rules of a policy. Each is at least one rule in the kernel.
 const MAX_PAIRS: usize = 4096;
 
-pub fn read(node: &Node, problems: &mut Problems) -> Policy {
-    let mut policy = Policy::default();
+pub fn read(node: &Node, problems: &mut Problems) -> NetworkPolicy {
+    let mut policy = NetworkPolicy::default();
     let mut ingress = Vec::new();
     let mut egress = Vec::new();
     let mut types = Vec::new();

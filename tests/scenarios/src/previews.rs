@@ -8,7 +8,7 @@ use skep_control::Documents;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::wanted::sources::Environment;
 use skep_stack::StackError;
-use skep_stack::previews::{self, Listed, SettingsChange};
+use skep_stack::previews::{self, Listed, PreviewsChange};
 
 use crate::program::duration;
 use crate::shell::{Output, PROJECT, Shell};
@@ -33,12 +33,12 @@ impl Shell {
     /// `skep preview set`.
     pub async fn configure_previews(&self, words: &[&str]) -> anyhow::Result<Output> {
         let flags = PreviewFlags::try_parse_from(["skep"].iter().chain(words))?;
-        let change = SettingsChange {
+        let change = PreviewsChange {
             from: flags.from.map(|name| Environment { name, has_override: false }.stack(PROJECT)),
             max: flags.max,
             idle: flags.idle.map(|idle| idle.as_secs()),
             users: flags.password_stdin.then(|| Confidential(USERS.into())),
-            ..SettingsChange::default()
+            ..PreviewsChange::default()
         };
         match previews::configure(&*self.cluster, PROJECT, &change).await {
             Ok(()) => Ok(Vec::new()),

@@ -74,7 +74,15 @@ fn the_manual_lists_the_routes_and_fields_that_exist() {
         assert!(routes.iter().any(is_described), "no handler has a comment like `METHOD {path}`: what it does");
     }
     let model = read(&Path::new(HERE).join("../../proto/src/model"));
-    let page = page(&routes, &types, &structs(&[sources, model, others].concat()));
+    let all = [sources, model, others].concat();
+    let ambiguous = ambiguous_names(&all);
+    for body in routes.iter().filter(|route| route.title.is_empty()).filter_map(|route| route.body.as_ref()) {
+        assert!(
+            !ambiguous.contains(body),
+            "several types are named {body}: give that of the request a name of its own"
+        );
+    }
+    let page = page(&routes, &types, &structs(&all));
     let path = Path::new(HERE).join("../../docs/reference/api.md");
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
@@ -196,7 +204,7 @@ fn quoted(names: &[String]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
-/// Types of requests. Where two have the same name, the later one in the alphabet of files is meant by none of the routes.
+/// Types of requests. Of two with the same name, it has the first one.
 fn structs(files: &[(String, syn::File)]) -> Structs {
     let mut all = Structs::new();
     for item in files.iter().flat_map(|(_, file)| &file.items) {
@@ -207,6 +215,14 @@ fn structs(files: &[(String, syn::File)]) -> Structs {
         }
     }
     all
+}
+
+/// The names that several types of requests have. A file may be listed twice.
+fn ambiguous_names(files: &[(String, syn::File)]) -> BTreeSet<String> {
+    let distinct: BTreeMap<_, _> = files.iter().map(|file| (&file.0, file)).collect();
+    let mut seen = BTreeSet::new();
+    let names = distinct.into_values().flat_map(|file| structs(std::slice::from_ref(file)).into_keys());
+    names.filter(|name| !seen.insert(name.clone())).collect()
 }
 
 /// The last word of a type's path, and its last argument.

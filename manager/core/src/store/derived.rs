@@ -58,8 +58,6 @@ pub(super) struct Derived {
     pub unplaced_by_age: OrdSet<UnplacedAgeKey>,
     /// Dead tasks that can be deleted: for the reaper.
     pub removable: OrdSet<u32>,
-    /// (time, task) of tasks whose desired state becomes running at that time.
-    pub due: OrdSet<(u64, u32)>,
     /// By node.
     pub loads: OrdMap<u32, NodeLoad>,
     /// Reserved generic resources, by (node, kind).
@@ -143,11 +141,6 @@ impl Derived {
     ) {
         let rare = |parts: Option<Parts<'_>>| parts.is_some_and(|p| p.extra.is_some());
         if rare(old) || rare(new) {
-            let due = |p: Parts<'_>| {
-                let waits = p.row.desired == TaskState::Ready && !p.row.is_dead();
-                p.extra.filter(|e| waits && e.start_ms > 0).map(|e| (e.start_ms, handle))
-            };
-            move_key(&mut self.due, old.and_then(due), new.and_then(due));
             let held = |p: Parts<'_>| further_addresses(p.row, p.extra);
             let before = old.map(held).unwrap_or_default();
             let after = new.map(held).unwrap_or_default();

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
+use super::reads;
+
 const PAGE: usize = 16;
 /// Children of an inner node.
 const FAN: usize = 32;
@@ -109,6 +111,7 @@ impl<T: Copy> Rows<T> {
 
     /// All positions, including freed ones, ascending.
     pub fn iter_all(&self) -> impl Iterator<Item = (u32, &T)> + '_ {
+        reads::note(self.len);
         let pages = self.root.iter().flat_map(|inner| inner.iter()).flat_map(|pages| pages.iter());
         (0u32..).zip(pages.flat_map(|page| page.iter())).take(self.len)
     }

@@ -85,14 +85,6 @@ pub(super) struct AnsweredRequest {
     pub outcome: Outcome,
 }
 
-/// A task whose desired state becomes running at a time.
-#[derive(Debug, Clone, Copy)]
-pub struct DueTask<'a> {
-    pub at: Timestamp,
-    pub handle: u32,
-    pub row: &'a TaskRow,
-}
-
 /// The attachment of a plain container, with the row that stands for it.
 pub struct ContainerAttachment<'a> {
     pub handle: u32,
@@ -370,14 +362,6 @@ impl State {
     /// Dead tasks that can be deleted.
     pub fn removable(&self) -> impl Iterator<Item = (u32, &TaskRow)> + '_ {
         self.derived.removable.iter().filter_map(|h| Some((*h, self.rows.get(*h)?)))
-    }
-
-    /// Tasks with a start time, the earliest first.
-    pub fn due(&self) -> impl Iterator<Item = DueTask<'_>> + '_ {
-        self.derived
-            .due
-            .iter()
-            .filter_map(|&(ms, handle)| Some(DueTask { at: Timestamp(ms), handle, row: self.rows.get(handle)? }))
     }
 
     /// Resources that tasks reserve on a node.

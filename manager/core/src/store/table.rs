@@ -14,6 +14,7 @@ use skep_proto::model::{ClusterId, ConfigId, DocumentId, NetworkId, NodeId, Secr
 
 use super::codec::{CodecError, Encode};
 use super::entry::Kind;
+use super::reads;
 use super::refs::{
     ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, VolumeRef,
 };
@@ -210,19 +211,23 @@ impl<T: Object> Table<T> {
 
     /// The object of a reference, unless it was deleted.
     pub fn lookup(&self, reference: T::Ref) -> Option<&Arc<T>> {
+        reads::note(1);
         let slot = self.slots.get(&reference.handle())?;
         (slot.generation == reference.generation()).then_some(&slot.value)
     }
 
     pub fn at(&self, handle: u32) -> Option<&Arc<T>> {
+        reads::note(1);
         self.slots.get(&handle).map(|slot| &slot.value)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (T::Ref, &Arc<T>)> + '_ {
+        reads::note(self.len());
         self.slots.iter().map(|(handle, slot)| (T::Ref::new(*handle, slot.generation), &slot.value))
     }
 
     pub fn values(&self) -> impl Iterator<Item = &Arc<T>> + '_ {
+        reads::note(self.len());
         self.slots.iter().map(|(_, slot)| &slot.value)
     }
 

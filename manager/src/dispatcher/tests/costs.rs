@@ -1,6 +1,7 @@
 //! What one change costs the dispatcher, in counts: ten times the nodes must not change them.
 
 use prost::Message;
+use skep_core::store::reads;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::view::FULL_MESH;
 use skep_wire::convert::into_messages;
@@ -16,6 +17,7 @@ const GROUP: u32 = 10;
 struct Cost {
     messages: usize,
     bytes: usize,
+    objects_read: usize,
 }
 
 /// Node 1 is the manager, and each node has one task.
@@ -48,29 +50,14 @@ impl Cluster {
 
     fn cost_of(&mut self, change: impl FnOnce(&Log)) -> Cost {
         change(&self.log);
-        self.leader.route(false);
-        let sets: Vec<_> = self.sessions.iter_mut().filter_map(|session| self.leader.step(session)).collect();
+        let mut sets = Vec::new();
+        let objects_read = reads::count(|| {
+            self.leader.route(false);
+            sets.extend(self.sessions.iter_mut().filter_map(|session| self.leader.step(session)));
+        });
         let parts = sets.iter().flat_map(|set| into_messages(&ManagerMessage::Assignments(set.clone())));
         let bytes = parts.map(|part| part.encoded_len()).sum();
-        Cost { messages: sets.len(), bytes }
-    }
-
-    /// Changes each node, service and task outside the first two groups, without reporting their keys. A leader that
-    /// derives one of these objects again then sends more.
-    fn change_other_groups_unnoticed(&mut self) {
-        let nodes = u32::try_from(self.sessions.len()).unwrap();
-        for number in 2 * GROUP + 1..=nodes {
-            let id = u128::from(number);
-            let moved = NodeDescription { data_path: vec![address(5000 + id)], ..description(id) };
-            self.log.put_node(Node { description: moved, ..node(id) });
-            self.log.set_desired(task_id(number), TaskState::Shutdown);
-        }
-        for group in (3..=nodes / GROUP).map(u128::from) {
-            let mut renamed = service(group, &[group], None);
-            renamed.spec.annotations.name = format!("renamed{group}");
-            self.log.put_service(renamed);
-        }
-        self.leader.miss_changes();
+        Cost { messages: sets.len(), bytes, objects_read }
     }
 
     /// Of a task, a service and a node.
@@ -78,7 +65,6 @@ impl Cluster {
         let mut cluster = Self::new(nodes);
         // Beyond 1,000 nodes this one changes the period of heartbeats.
         cluster.cost_of(|log| log.put_node(node(1999)));
-        cluster.change_other_groups_unnoticed();
         // The same number of digits in both clusters.
         cluster.log.skip_to(100_000);
         [
@@ -95,9 +81,10 @@ fn a_task_a_service_and_a_node_cost_the_same_among_100_and_1000_nodes() {
     let large = Cluster::costs(1000);
     assert_eq!([task, service], large[..2]);
     assert_eq!([task.messages, service.messages], [GROUP as usize; 2]);
+    assert!(task.objects_read > 0, "reads are counted only with debug assertions");
     // In a full mesh each node gets the new peer, and beyond that size only the manager.
     assert_eq!([node.messages, large[2].messages], [100, 1]);
-    assert!(large[2].bytes < node.bytes, "{:?}", large[2]);
+    assert!(large[2].bytes < node.bytes && large[2].objects_read < 20, "{:?}", large[2]);
 }
 
 #[test]

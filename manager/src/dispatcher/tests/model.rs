@@ -42,11 +42,6 @@ impl LeaderModel {
         self.router.publish(directory, &changes, update);
     }
 
-    /// Drops the keys of the store's changes, so that the leader finds the changes only in objects that it reads again.
-    pub fn miss_changes(&mut self) {
-        self.watch.next().now_or_never();
-    }
-
     /// A session of an agent that has `state`.
     pub fn connect(&mut self, node: u128, state: AgentState) -> SessionModel {
         self.sessions += 1;

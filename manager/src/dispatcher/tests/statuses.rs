@@ -73,8 +73,7 @@ async fn statuses_of_all_nodes_are_collected_into_one_proposal() {
         agent.send(AgentMessage::Statuses(own.collect())).await;
     }
     eventually(|| w.statuses().iter().map(Vec::len).sum::<usize>() == 600).await;
-    // Batches of 500 and 100. A group keeps room for a mesh address after its last status, so the first one is split.
-    assert_eq!(w.statuses().iter().map(Vec::len).collect::<Vec<_>>(), [499, 1, 100]);
+    assert_eq!(w.statuses().iter().map(Vec::len).collect::<Vec<_>>(), [499, 101]);
 }
 
 #[tokio::test(start_paused = true)]

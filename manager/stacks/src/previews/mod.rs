@@ -42,7 +42,7 @@ use skep_proto::units::format_duration;
 
 pub use self::ending::PreviewEnds;
 pub use self::listing::{Listed, Listing, Phase, list};
-pub use self::settings::{SettingsChange, configure};
+pub use self::settings::{PreviewsChange, configure};
 pub(crate) use self::shape::shape;
 
 use crate::{StackError, is_stack_name};

@@ -22,7 +22,7 @@ const MAX_TEXT: usize = 255;
 /// A field that is absent stays as it is. The others are as in [`skep_proto::model::stack::previews::Settings`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct SettingsChange {
+pub struct PreviewsChange {
     pub branches: Option<Vec<String>>,
     pub from: Option<String>,
     pub copies_data: Option<bool>,
@@ -38,7 +38,7 @@ pub struct SettingsChange {
 ///
 /// # Errors
 /// For invalid settings.
-pub async fn configure(control: &dyn Documents, project: &str, change: &SettingsChange) -> Result<(), StackError> {
+pub async fn configure(control: &dyn Documents, project: &str, change: &PreviewsChange) -> Result<(), StackError> {
     if !is_stack_name(project) || project.len() > MAX_PROJECT || project_of(&stack_name(project, "1")) != Some(project)
     {
         return Err(StackError::Invalid(format!(
@@ -74,7 +74,7 @@ pub async fn configure(control: &dyn Documents, project: &str, change: &Settings
     }
 }
 
-impl SettingsChange {
+impl PreviewsChange {
     fn check(&self) -> Result<(), String> {
         let within = |value: Option<u64>, range: RangeInclusive<u64>, rule: &str| {
             if value.is_none_or(|value| range.contains(&value)) { Ok(()) } else { Err(rule.to_owned()) }

@@ -74,12 +74,12 @@ fn no_branch_takes_the_stack_of_another_or_of_a_client() {
 fn other_patterns_end_previews_and_another_source_is_not_copied_unasked() {
     let mut previews = project(5);
     look(&mut previews, "feature/a@1 b@1");
-    let data = SettingsChange { copies_data: Some(true), ..SettingsChange::default() };
+    let data = PreviewsChange { copies_data: Some(true), ..PreviewsChange::default() };
     assert!(data.apply(&mut previews.clone()).unwrap_err().contains("--from"));
-    SettingsChange { from: Some("shop-staging".into()), ..data }.apply(&mut previews).unwrap();
+    PreviewsChange { from: Some("shop-staging".into()), ..data }.apply(&mut previews).unwrap();
     let branches = Some(vec!["feature/*".into()]);
     let from = Some("shop".into());
-    SettingsChange { branches, from, ..SettingsChange::default() }.apply(&mut previews).unwrap();
+    PreviewsChange { branches, from, ..PreviewsChange::default() }.apply(&mut previews).unwrap();
     let ending: Vec<_> = previews.stacks.iter().filter(|(_, one)| one.is_ending).map(|(stack, _)| stack).collect();
     assert_eq!((ending, previews.settings.copies_data), (vec![&"shop-pr-b".to_owned()], false));
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::namespace::{KubeService, Policy, Workload};
+use super::namespace::{KubeService, NetworkPolicy, Workload};
 use crate::model::Labels;
 use crate::model::document::{Kind, Stored};
 
@@ -14,7 +14,7 @@ pub struct AppliedPods {
     pub labels: Labels,
     pub workloads: Vec<Workload>,
     pub services: Vec<AppliedService>,
-    pub policies: Vec<Policy>,
+    pub policies: Vec<NetworkPolicy>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

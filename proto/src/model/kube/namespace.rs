@@ -45,7 +45,7 @@ pub struct Namespace {
     pub labels: Labels,
     pub workloads: Vec<Workload>,
     pub services: Vec<KubeService>,
-    pub policies: Vec<Policy>,
+    pub policies: Vec<NetworkPolicy>,
     pub budgets: Vec<Budget>,
     /// The node ports of its Services. They are reserved also while no workload publishes them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -129,10 +129,10 @@ pub enum TargetPort {
     Name(String),
 }
 
-/// A NetworkPolicy. A pod that policies select in a direction has only the connections that one of them allows.
+/// A pod that policies select in a direction has only the connections that one of them allows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Policy {
+pub struct NetworkPolicy {
     pub pods: Selector,
     /// `None` if the policy does not concern the direction.
     pub ingress: Option<Vec<PolicyRule>>,
@@ -203,7 +203,11 @@ impl Namespace {
         Self {
             name: name.to_owned(),
             workloads: services.into_iter().filter(is_member).map(workload).collect(),
-            policies: vec![Policy { pods: Selector::default(), ingress: Some(Vec::new()), egress: Some(Vec::new()) }],
+            policies: vec![NetworkPolicy {
+                pods: Selector::default(),
+                ingress: Some(Vec::new()),
+                egress: Some(Vec::new()),
+            }],
             budgets: vec![Budget {
                 name: format!("of the unreadable document {}", Self::path(name)),
                 max_unavailable: Some(Amount::Pods(0)),

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use skep_proto::model::TaskId;
-use skep_proto::model::kube::namespace::{Policy, PolicyPeer, PolicyPort, PolicyRule, TargetPort, Workload};
+use skep_proto::model::kube::namespace::{NetworkPolicy, PolicyPeer, PolicyPort, PolicyRule, TargetPort, Workload};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::view::NetworkView;
 
@@ -55,7 +55,7 @@ impl Pods {
         let namespace = self.namespaces.get(namespace_of(&service.name))?;
         let pod = namespace.pods.get(&task)?;
         let policies = namespace.spec.policies.iter().filter(|policy| policy.pods.matches(namespace.labels(pod)));
-        let direction = |rules: fn(&Policy) -> Option<&Vec<PolicyRule>>, server: Option<&Workload>| {
+        let direction = |rules: fn(&NetworkPolicy) -> Option<&Vec<PolicyRule>>, server: Option<&Workload>| {
             let mut lists = policies.clone().filter_map(rules).peekable();
             lists.peek()?;
             Some(lists.flatten().flat_map(|rule| self.allowed(namespace, rule, server)).collect())

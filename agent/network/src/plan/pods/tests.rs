@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use skep_proto::model::kube::namespace::{
-    KubeService, Namespace, Policy, PolicyPeer, PolicyRule, ServicePort, TargetPort, Workload,
+    KubeService, Namespace, NetworkPolicy, PolicyPeer, PolicyRule, ServicePort, TargetPort, Workload,
 };
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::network::Subnet;
@@ -61,7 +61,11 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
     };
     namespace.services =
         vec![KubeService { name: "one".into(), address: Some([10, 43, 0, 9].into()), ..headless.clone() }, headless];
-    namespace.policies.push(Policy { pods: Selector::of_labels(app("a")), ingress: Some(Vec::new()), egress: None });
+    namespace.policies.push(NetworkPolicy {
+        pods: Selector::of_labels(app("a")),
+        ingress: Some(Vec::new()),
+        egress: None,
+    });
     view.namespaces.insert("shop".into(), Arc::new(namespace));
     for (number, serving) in tasks {
         let task = TaskId((*number).into());

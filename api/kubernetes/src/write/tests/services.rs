@@ -2,7 +2,7 @@
 
 use skep_proto::model::document::Stored;
 use skep_proto::model::kube::applied::AppliedPods;
-use skep_proto::model::kube::namespace::Policy;
+use skep_proto::model::kube::namespace::NetworkPolicy;
 use skep_proto::model::route;
 
 use super::*;
@@ -157,7 +157,8 @@ async fn an_ingress_that_takes_the_host_of_a_forward_auth_gets_a_warning() {
 #[test]
 fn a_list_says_that_it_lacks_the_objects_of_an_apply() {
     let mut cluster = Cluster::default();
-    let applied = AppliedPods { stack: "shop".into(), policies: vec![Policy::default()], ..AppliedPods::default() };
+    let applied =
+        AppliedPods { stack: "shop".into(), policies: vec![NetworkPolicy::default()], ..AppliedPods::default() };
     cluster.apply(Step::Put(Draft::new(None, AppliedPods::path("shop"), applied.content())));
     assert_eq!(
         ["NetworkPolicy", "Service"].map(|kind| cluster.world().unlisted(kind, "shop").is_some()),

@@ -9,7 +9,7 @@ use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::previews::{PREFIX, Settings};
 use skep_proto::text::{listed, printable};
 use skep_proto::units::{parse_size, parse_typed_duration};
-use skep_stack::previews::{Listing, Phase, SettingsChange, written};
+use skep_stack::previews::{Listing, Phase, PreviewsChange, written};
 
 use crate::client::{Client, encode, is_forbidden, is_not_found};
 use crate::commands::apply::cluster;
@@ -98,7 +98,7 @@ pub async fn run(command: PreviewCommand, client: &Client) -> anyhow::Result<()>
         Action::Ls { json: false } => print(&project, &list(client, &project).await?),
         Action::Set(flags) => {
             let change = flags.change(&project)?;
-            ensure!(change != SettingsChange::default(), "name a setting, such as --branches '*'");
+            ensure!(change != PreviewsChange::default(), "name a setting, such as --branches '*'");
             client.post(&path(&project), &change).await?;
             let listing = list(client, &project).await?;
             print(&project, &listing);
@@ -156,14 +156,14 @@ async fn list(client: &Client, project: &str) -> anyhow::Result<Listing> {
 }
 
 impl SetFlags {
-    fn change(self, project: &str) -> anyhow::Result<SettingsChange> {
+    fn change(self, project: &str) -> anyhow::Result<PreviewsChange> {
         let stack = |name: String| match (EnvironmentFlag { environment: Some(name) }).own() {
             Some(environment) if environment.name.is_empty() => String::new(),
             Some(environment) => environment.stack(project),
             None => project.to_owned(),
         };
         let users = if self.password_stdin { Some(read_users()?) } else { self.no_password.then(String::new) };
-        Ok(SettingsChange {
+        Ok(PreviewsChange {
             branches: self.branches.map(|all| all.into_iter().filter(|pattern| !pattern.is_empty()).collect()),
             from: self.from.map(stack),
             copies_data: self.data,
