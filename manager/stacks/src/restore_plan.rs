@@ -2,7 +2,9 @@
 //!
 //! A client shows the plan, asks its user, and sends [`RestorePlan::restore`] as a [job](crate::protection::begin).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skep_core::exposure::OBJECTS;
@@ -11,12 +13,15 @@ use skep_operations::Backend;
 use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::BackupList;
-use skep_proto::model::recovery::SnapshotList;
+use skep_proto::model::recovery::{Snapshot, SnapshotList};
 use skep_proto::model::repository::{Backup, BackupChoice, is_backup_id, larger_before};
 use skep_proto::model::stack::points::{Restore, Snapshots, Summary};
 use skep_proto::text::printable;
 
-use crate::{StackError, inventory, protection};
+use crate::{StackError, inventory, is_stack_name, protection};
+
+/// The longest time between the snapshots that a returning node makes of one stack's volumes.
+const SET_ASIDE_TOGETHER: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -52,6 +57,9 @@ pub struct RestorePlan {
 pub async fn plan(backend: &Backend, stack: &str, choice: &RestoreChoice) -> Result<RestorePlan, StackError> {
     if choice.into.as_deref() == Some(stack) {
         return Err(StackError::Invalid(format!("--as needs another name than {stack}")));
+    }
+    if let Some(name) = choice.into.as_deref().filter(|name| !is_stack_name(name)) {
+        return Err(StackError::Invalid(format!("{name:?} is not a valid name of a stack")));
     }
     let control = backend.control()?;
     let mut plan = match choice.from.as_deref() {
@@ -136,9 +144,16 @@ fn choose_snapshots(
         let text = format!("no volume of {stack} has a snapshot {name}: see `skep volume snapshot ls`");
         return Err(StackError::Invalid(text));
     };
-    let together = snapshots.iter().filter(|one| one.name == last.name && one.node == last.node);
-    let volumes = together.map(|one| one.volume.clone()).collect();
-    let chosen = Snapshots { stack: stack.to_owned(), node: last.node.clone(), volumes };
+    let mut chosen = Snapshots { stack: stack.to_owned(), node: last.node.clone(), ..Snapshots::default() };
+    // A restore with --node-is-off gives each volume a number of its own, and their node sets them aside together.
+    let is_together = |one: &Snapshot| one.name == last.name || last.at.since(one.at) < SET_ASIDE_TOGETHER;
+    let mut together: Vec<_> = snapshots.iter().filter(|one| one.node == last.node && is_together(one)).collect();
+    together.sort_by_key(|one| Reverse((one.name == last.name, one.at)));
+    for one in together {
+        if chosen.volumes.insert(one.volume.clone()) && one.name != last.name {
+            chosen.names.insert(one.volume.clone(), one.name.clone());
+        }
+    }
     Ok(Restore { point: last.name.clone(), snapshots: Some(chosen), ..Restore::default() })
 }
 
@@ -171,8 +186,6 @@ fn as_invalid(error: StackError) -> StackError {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::recovery::Snapshot;
-
     use super::*;
 
     fn choose(name: &str, warnings: &[&str]) -> Result<Restore, StackError> {
@@ -188,6 +201,10 @@ mod tests {
             snapshot("shop_db", "diverged-2", 2),
             snapshot("shop_files", "diverged-2", 2),
             snapshot("other_db", "diverged-3", 3),
+            snapshot("shop_files", "replaced-4", 4),
+            snapshot("shop_db", "replaced-5", 100_000),
+            snapshot("shop_db", "moved-6", 200_000),
+            snapshot("shop_files", "moved-7", 200_020),
         ];
         let warnings = warnings.iter().map(|text| (*text).to_owned()).collect();
         let volumes = ["shop_db".to_owned(), "shop_files".to_owned()].into();
@@ -200,6 +217,16 @@ mod tests {
         assert_eq!(restore.point, "diverged-2");
         assert_eq!(restore.snapshots.unwrap().volumes.len(), 2);
         assert!(choose("diverged-3", &[]).unwrap_err().to_string().starts_with("no volume of shop"));
+    }
+
+    #[test]
+    fn snapshots_of_one_moment_belong_together_also_with_different_numbers() {
+        let restore = choose("moved", &[]).unwrap();
+        let snapshots = restore.snapshots.unwrap();
+        assert_eq!(restore.point, "moved-7");
+        assert_eq!(snapshots.volumes.len(), 2);
+        assert_eq!(snapshots.names, [("shop_db".to_owned(), "moved-6".to_owned())].into());
+        assert_eq!(choose("replaced", &[]).unwrap().snapshots.unwrap().volumes, ["shop_db".to_owned()].into());
     }
 
     #[test]

@@ -11,19 +11,23 @@ use std::time::Duration;
 
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
+use skep_core::apply::Accepted;
 use skep_core::view::View;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{How, Prune};
+use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::variables::Variables;
 
 use crate::settings::{self, SettingsChange};
 use crate::stacks::internal;
-use crate::{Amendment, Answer, Request, StackError, Stacks, revisions};
+use crate::{Amendment, Answer, Request, Revision, StackError, Stacks, revisions};
 
 /// Letters and digits, so that it needs no quoting in a URL. That is 238 bits.
 const GENERATED_LENGTH: usize = 40;
 /// How long an earlier apply or undo may take to be written. An undo waits three minutes for containers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(200);
+/// A release that comes first has all variables that were stored before it, so few attempts are needed.
+const RETRIES: usize = 10;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -113,8 +117,11 @@ impl Stacks {
             return Ok(answer);
         }
         let mut released = self.release_variables(stack, &mut answer).await;
-        // The leader may just have begun an undo.
-        if matches!(released, Err(StackError::Conflict(_))) {
+        // Another change of variables may have come first, or the leader may just have begun an undo.
+        for _ in 0..RETRIES {
+            if !matches!(released, Err(StackError::Conflict(_))) {
+                break;
+            }
             released = self.release_variables(stack, &mut answer).await;
         }
         answer.outcome = released.unwrap_or_else(|error| VariablesOutcome::Failed(error.to_string()));
@@ -135,11 +142,27 @@ impl Stacks {
         let Amendment { request, unused, warnings } = self.amendment(stack).await?;
         answer.unused = unused.into_iter().collect();
         answer.warnings = warnings;
-        let Some(request) = request else { return Ok(VariablesOutcome::Stored) };
+        let Some(request) = request else {
+            let stack = stack.to_owned();
+            return self.compute(move |state| running_release(state, &stack)).await;
+        };
         let request = Request { how: How { force: false, prune: Prune::Nothing }, ..request };
         let applied = self.apply(request.clone()).await?;
         Ok(VariablesOutcome::Applied { request: Box::new(request), answer: Box::new(applied) })
     }
+}
+
+/// Lets the client wait for a release that has the stored variables already, as a repeated apply does.
+fn running_release(state: &View, stack: &str) -> Result<VariablesOutcome, StackError> {
+    let history = revisions::history(state, stack)?;
+    let stored = settings::values(state, stack)?.variables;
+    let has_them = |last: &&Revision| last.wanted.sources.as_ref().is_some_and(|sources| sources.stored == stored);
+    let Some(last) = history.last().filter(|last| last.state == Some(State::Running)).filter(has_them) else {
+        return Ok(VariablesOutcome::Stored);
+    };
+    let accepted = Accepted { release: Some(last.number), revision: last.number, ..Accepted::default() };
+    let answer = Answer { accepted: Some(accepted), ..Answer::default() };
+    Ok(VariablesOutcome::Applied { request: Box::new(Request::of_rollback(last, last)), answer: Box::new(answer) })
 }
 
 /// The variables that are not empty. A stored value wins over the shell of the last release, and that over its files.
@@ -179,6 +202,18 @@ mod tests {
         assert_eq!(changed.changed, ["A"]);
         let VariablesOutcome::Applied { answer, .. } = changed.outcome else { panic!("nothing is applied") };
         assert_eq!(answer.accepted.unwrap().release, Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_repeated_change_waits_for_the_release_that_has_it() {
+        let stacks = applied();
+        stacks.change_variables(STACK, setting("A")).await.unwrap();
+        let repeated = stacks.change_variables(STACK, setting("A")).await.unwrap();
+        let VariablesOutcome::Applied { answer, .. } = repeated.outcome else { panic!("nothing is awaited") };
+        let accepted = answer.accepted.unwrap();
+        assert_eq!((accepted.apply, accepted.release), (None, Some(2)));
+        let unused = stacks.change_variables(STACK, setting("UNUSED")).await.unwrap();
+        assert!(matches!(unused.outcome, VariablesOutcome::Stored));
     }
 
     #[tokio::test]

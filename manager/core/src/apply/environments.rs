@@ -8,6 +8,7 @@ use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::plan::{Loss, Refusal};
 use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::checkout::{ClientPath, PathKind};
 
 use crate::apply::History;
 use crate::stack_storage;
@@ -56,17 +57,16 @@ pub fn shared_storage(wanted: &Wanted, state: &View) -> Result<Vec<Loss>, Unread
 pub fn production_data(wanted: &Wanted, state: &View) -> Result<Option<Refusal>, Unreadable> {
     let Some(checkout) = &wanted.checkout else { return Ok(None) };
     let Some(production) = &checkout.production else { return Ok(None) };
-    // Another machine has other files at the same path.
-    if checkout.identity.is_none() {
-        return Ok(None);
-    }
+    // A client that connects over the network may run on production's node too. Only a folder that it lacks is surely
+    // another one.
+    let may_be_shared = |own: &ClientPath| checkout.identity.is_some() || own.kind != PathKind::Missing;
     let mounts = wanted.services.values().flat_map(|spec| spec.mounts());
     let written: BTreeSet<&str> =
         mounts.filter(|mount| !mount.read_only).filter_map(|mount| mount.host_path()).collect();
     for storage in stack_storage::known(state, production)?.entries {
         if let StorageKind::NodePath { path, .. } = &storage.kind
             && written.contains(path.as_str())
-            && checkout.paths.values().any(|own| own.absolute == *path)
+            && checkout.paths.values().any(|own| own.absolute == *path && may_be_shared(own))
         {
             let message = format!(
                 "production keeps its data in {} of this directory, so {} cannot start with that folder: apply it \

@@ -37,19 +37,23 @@ impl History {
         self.revisions.last()
     }
 
+    /// The last revision that has not been undone completely.
+    pub fn in_force(&self) -> Option<&Revision> {
+        let is_undone = |one: &Revision| {
+            !one.is_partly_replaced
+                && matches!(&one.state, Some(State::Undone(failure)) if failure.undo.kept.is_empty())
+        };
+        self.revisions.iter().rfind(|one| !is_undone(one))
+    }
+
     pub fn next_number(&self) -> u64 {
         self.numbers.last().map_or(1, |last| last.saturating_add(1))
     }
 
     /// Whether the variable had a value only in releases that have been undone completely.
     pub fn is_variable_undone(&self, name: &str) -> bool {
-        let is_undone = |one: &Revision| {
-            !one.is_partly_replaced
-                && matches!(&one.state, Some(State::Undone(failure)) if failure.undo.kept.is_empty())
-        };
         let has_value = |one: Option<&Revision>| Some(one?.wanted.directives.variables.as_ref()?.set.contains(name));
-        has_value(self.revisions.last()) == Some(true)
-            && has_value(self.revisions.iter().rfind(|one| !is_undone(one))) == Some(false)
+        has_value(self.revisions.last()) == Some(true) && has_value(self.in_force()) == Some(false)
     }
 
     /// Adds a revision, and returns the numbers of the oldest revisions, which are dropped to make room. The last good

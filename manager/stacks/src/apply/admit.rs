@@ -70,11 +70,11 @@ fn keep_from_production(
     limit: Option<&StackLimit>,
     state: &View,
 ) -> Result<Option<Refusal>, StackError> {
-    let Some(Checkout { production: Some(production), identity: Some(_), .. }) = &wanted.checkout else {
-        return Ok(None);
-    };
-    // The refusal names production's storage.
-    if let Some(limit) = limit {
+    let Some(Checkout { production: Some(production), .. }) = &wanted.checkout else { return Ok(None) };
+    // The refusal names production's storage, so a limited client learns only about the production of its own stack.
+    if let Some(limit) = limit
+        && !wanted.name.starts_with(&format!("{production}-"))
+    {
         limit.check_stack(production)?;
     }
     let refusal = skep_core::apply::production_data(wanted, state)?;
@@ -116,7 +116,7 @@ mod tests {
     use skep_proto::model::document::Stored;
     use skep_proto::model::stack::Stack;
     use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
-    use skep_proto::model::stack::wanted::checkout::FileIdentity;
+    use skep_proto::model::stack::wanted::checkout::{FileIdentity, PathKind};
 
     use super::*;
     use crate::testing::Cluster;
@@ -124,7 +124,7 @@ mod tests {
     const IDENTITY: Option<FileIdentity> = Some(FileIdentity { device: 1, inode: 2 });
 
     /// Production has its data in `./db` of the directory from which staging is applied.
-    fn admit_staging(mount: &str, identity: Option<FileIdentity>) -> ControlFlow<Answer, Admitted> {
+    fn admit_staging(mount: &str, identity: Option<FileIdentity>, found: PathKind) -> ControlFlow<Answer, Admitted> {
         let mut cluster = Cluster::new();
         let kind = StorageKind::NodePath { path: "/db".into(), node: None };
         let folder =
@@ -137,20 +137,26 @@ mod tests {
         let checkout = request.wanted.checkout.as_mut().unwrap();
         checkout.production = Some("shop".into());
         checkout.identity = identity;
+        checkout.paths.values_mut().for_each(|path| path.kind = found);
         admit(request, None, &cluster.state()).unwrap()
     }
 
     #[test]
     fn an_environment_is_not_sent_the_data_of_production() {
-        let Break(answer) = admit_staging("./db:/data", IDENTITY) else { panic!("it is admitted") };
+        let Break(answer) = admit_staging("./db:/data", IDENTITY, PathKind::Directory) else {
+            panic!("it is admitted")
+        };
         assert!(answer.refusals[0].message.starts_with("production keeps its data in ./db"));
-        assert!(admit_staging("./db:/data:ro", IDENTITY).is_continue());
-        assert!(admit_staging("./db:/data", None).is_continue(), "from another machine");
+        assert!(admit_staging("./db:/data:ro", IDENTITY, PathKind::Directory).is_continue());
+        assert!(admit_staging("./db:/data", None, PathKind::Directory).is_break(), "over the network");
+        assert!(admit_staging("./db:/data", None, PathKind::Missing).is_continue(), "from another machine");
     }
 
     #[test]
     fn an_environment_does_not_mount_the_directory_of_its_client() {
-        let Continue(admitted) = admit_staging("./other:/data", IDENTITY) else { panic!("it is refused") };
+        let Continue(admitted) = admit_staging("./other:/data", IDENTITY, PathKind::Directory) else {
+            panic!("it is refused")
+        };
         assert_eq!(admitted.request.wanted.checkout.unwrap().identity, None);
     }
 }

@@ -71,6 +71,11 @@ pub async fn set_policy(control: &dyn PointWork, stack: Option<&str>, policy: Po
     if !is_stack_name(stack) || !(has_content(&state, stack) || state.document(&Stack::path(stack)).is_some()) {
         return Err(no_stack(stack));
     }
+    if policy.is_on && state.preview(stack)?.is_some() {
+        return Err(StackError::Invalid(format!(
+            "{stack} is a preview, which has no standbys and no schedule of backups"
+        )));
+    }
     let known = self::policy(&state, Some(stack))?.unwrap_or_default();
     let storage: Vec<_> = Exposure::of(&state, stack).data.into_iter().map(|one| one.name).collect();
     if let Some(name) = policy

@@ -85,7 +85,8 @@ pub struct Part {
 impl Point {
     /// Without parts, images and objects. `secret` returns one with its content.
     pub fn of(state: &View, stack: &str, secret: impl Fn(&str) -> Option<SecretSpec>) -> Result<Self, StackError> {
-        let last = crate::revisions::history(state, stack)?.revisions.pop().unwrap_or_default();
+        let history = crate::revisions::history(state, stack)?;
+        let last = history.in_force().or(history.last()).cloned().unwrap_or_default();
         let mut wanted = Wanted { name: stack.to_owned(), ..last.wanted };
         let mut point = Self { format: FORMAT, revision: last.number, ..Self::default() };
         let own = Request { wanted: Wanted { name: stack.to_owned(), ..Wanted::default() }, ..Request::default() };

@@ -89,6 +89,13 @@ impl<'a> StackRemoval<'a> {
             self.stacks.check_environment(self.stack).await?;
         }
         let state = self.documents().current_state().await?;
+        // The restore would bring the stack back.
+        if state.points(self.stack).is_ok_and(|points| points.is_restoring()) {
+            return Err(refused(format!(
+                "the stack {} is being restored; nothing was changed: remove it afterwards",
+                self.stack
+            )));
+        }
         let has_settings = settings::has_any(&state, self.stack)?;
         let mut has_storage = false;
         if request.volumes {

@@ -142,6 +142,9 @@ pub struct Snapshots {
     /// Host name.
     pub node: String,
     pub volumes: BTreeSet<String>,
+    /// By volume, the names of those snapshots that are not named as [`Restore::point`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub names: BTreeMap<String, String>,
 }
 
 /// A new leader repeats the stage that a job is in.

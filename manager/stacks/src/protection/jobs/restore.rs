@@ -227,7 +227,7 @@ impl Run {
         let others = point.parts.extract_if(.., |part| !snapshots.volumes.contains(&part.record));
         point.omitted.extend(others.map(|part| part.name));
         for part in &mut point.parts {
-            part.backup = name.to_owned();
+            part.backup = snapshots.names.get(&part.record).map_or(name, String::as_str).to_owned();
             part.node = snapshots.node.clone();
         }
         if point.parts.is_empty() {
