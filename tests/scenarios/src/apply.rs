@@ -24,7 +24,7 @@ use crate::shell::{Output, PROJECT, Shell};
 #[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct ApplyFlags {
     revision: Option<u64>,
-    #[arg(short, default_value = "compose.yml")]
+    #[arg(short)]
     file: Vec<String>,
     #[arg(short)]
     quiet: bool,
@@ -167,7 +167,7 @@ impl Shell {
             let text = self.files.get(name).ok_or_else(|| format!("there is no file {name}"))?.clone();
             Ok(Input { name: name.clone(), text, directory: self.directory.clone() })
         };
-        let mut files = flags.file.clone();
+        let mut files = if flags.file.is_empty() { self.default_files() } else { flags.file.clone() };
         let mut own_environment = self.environment.clone();
         if let Some(own) = &mut own_environment {
             let own_file = format!("compose.{}.yml", own.suffix());
@@ -194,6 +194,17 @@ impl Shell {
         output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));
         let request = Request::of(&stack, files.join(", "), revisions.last());
         Ok(Request { unattended: is_commit.then(Unattended::default), ..request })
+    }
+
+    /// Compose's main file, and its override if there is one.
+    fn default_files(&self) -> Vec<String> {
+        let stem = if self.files.contains_key("docker-compose.yml") { "docker-compose" } else { "compose" };
+        let mut files = vec![format!("{stem}.yml")];
+        let own_override = format!("{stem}.override.yml");
+        if self.files.contains_key(&own_override) {
+            files.push(own_override);
+        }
+        files
     }
 
     /// Waits for the verdict on a release, or without a number on the last one.

@@ -56,7 +56,10 @@ impl Shell {
         let flags = JobFlags::try_parse_from(["skep"].iter().chain(words))?;
         let point = match &flags.from {
             Some(point) => point.clone(),
-            None => self.cluster.state().points(&self.stack())?.history.last.context("there is no backup")?.id,
+            None => match self.cluster.state().points(&self.stack())?.history.last {
+                Some(last) => last.id,
+                None => return Ok(vec!["error: the stack has no backup".into()]),
+            },
         };
         let paths = flags.path.iter().cloned().collect();
         let restore = Restore { point, paths, node_is_off: flags.node_is_off, ..Restore::default() };

@@ -36,7 +36,8 @@ pub struct Engine {
     cluster: Arc<Cluster>,
     programs: Arc<Mutex<Programs>>,
     runs: Mutex<BTreeMap<TaskId, Run>>,
-    /// For each volume, the images of the containers that have started with the right to write to it.
+    /// For each volume, the images of the containers that have started with the right to write to it, and
+    /// the rows that they have written.
     pub volumes: Mutex<BTreeMap<String, Vec<String>>>,
 }
 
@@ -60,10 +61,30 @@ impl Engine {
 
     /// Ends the programs of a service, or all, as an event from outside would.
     pub fn end_all(&self, service: Option<&str>, code: i32, cause: Cause) -> usize {
-        let mut units: Vec<_> = self.runs.lock().values().map(|run| run.unit.clone()).collect();
+        let mut units = self.running();
         units.retain(|unit| service.is_none_or(|service| unit.spec.service_name == service));
         units.iter().for_each(|unit| self.end(unit, Exit { code, cause: Some(cause), ..Exit::default() }));
         units.len()
+    }
+
+    pub fn running(&self) -> Vec<TaskUnit> {
+        self.runs.lock().values().map(|run| run.unit.clone()).collect()
+    }
+
+    /// Has each container of a service add a row to its writable volumes. Returns the number of containers.
+    pub fn write(&self, service: &str, row: &str) -> usize {
+        let mut units = self.running();
+        units.retain(|unit| unit.spec.service_name == service);
+        for (name, _) in units.iter().flat_map(volumes_of).filter(|(_, writes)| *writes) {
+            self.volumes.lock().entry(name).or_default().push(row.to_owned());
+        }
+        units.len()
+    }
+
+    /// All that the volumes of a container hold.
+    pub fn content(&self, unit: &TaskUnit) -> Vec<String> {
+        let volumes = self.volumes.lock();
+        volumes_of(unit).filter_map(|(name, _)| volumes.get(&name)).flatten().cloned().collect()
     }
 
     pub fn uses(&self, volume: &str) -> bool {

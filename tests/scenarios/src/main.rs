@@ -19,10 +19,14 @@ mod sent_files;
 mod shell;
 mod show;
 mod target;
+mod weeks;
 
 // For the features of its libraries: see Cargo.toml.
 use skep_features as _;
+use std::collections::BTreeMap;
 use std::num::NonZero;
+use std::ops::RangeInclusive;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -45,10 +49,16 @@ struct Flags {
     /// Write the output into the files, for review
     #[arg(long)]
     record: bool,
+    /// Play generated weeks instead, and print a short scenario for each kind of fault
+    #[arg(long, value_name = "FIRST-LAST", value_parser = seeds, conflicts_with_all = ["paths", "record"])]
+    weeks: Option<RangeInclusive<u64>>,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Flags { paths, record } = Flags::parse();
+    let Flags { paths, record, weeks } = Flags::parse();
+    if let Some(seeds) = weeks {
+        return Ok(if weeks::run(seeds)? { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
     let mut files = Vec::new();
     for path in if paths.is_empty() { vec![CASES.into()] } else { paths } {
         find(&path, &mut files).with_context(|| path.display().to_string())?;
@@ -58,6 +68,13 @@ fn main() -> anyhow::Result<ExitCode> {
     failures.iter().for_each(|failure| eprintln!("{failure}\n"));
     println!("{} scenarios, {} failed", files.len(), failures.len());
     Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn seeds(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let seeds = first.parse()?..=last.parse()?;
+    ensure!(!seeds.is_empty(), "the first seed is larger than the last");
+    Ok(seeds)
 }
 
 fn find(path: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
@@ -71,30 +88,38 @@ fn find(path: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 
 /// Returns the failures, by the names of their files.
 fn run_all(files: &[PathBuf], record: bool) -> Vec<String> {
-    let waiting = Mutex::new(files.iter());
-    let failures = Mutex::new(Vec::new());
+    let failures = in_parallel(files, |path| run(path, record));
+    failures.iter().map(|(path, error)| format!("{}: {error:#}", path.display())).collect()
+}
+
+/// Runs `work` for each item, on all processors. Returns its errors and panics, by item.
+fn in_parallel<T: Ord + Sync>(
+    items: &[T],
+    work: impl Fn(&T) -> anyhow::Result<()> + Sync,
+) -> BTreeMap<&T, anyhow::Error> {
+    let waiting = Mutex::new(items.iter());
+    let failures = Mutex::new(BTreeMap::new());
     let next = || waiting.lock().next();
-    let work = || {
-        while let Some(path) = next() {
-            let outcome =
-                std::panic::catch_unwind(|| run(path, record)).unwrap_or_else(|_| Err(anyhow!("it panicked")));
-            failures.lock().extend(outcome.err().map(|error| format!("{}: {error:#}", path.display())));
+    let worker = || {
+        while let Some(item) = next() {
+            let outcome = catch_unwind(AssertUnwindSafe(|| work(item))).unwrap_or_else(|_| Err(anyhow!("it panicked")));
+            if let Err(error) = outcome {
+                failures.lock().insert(item, error);
+            }
         }
     };
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
-            std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).expect("a thread can start");
+            let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+            thread.spawn_scoped(scope, worker).expect("a thread can start");
         }
     });
-    let mut failures = std::mem::take(&mut *failures.lock());
-    failures.sort();
-    failures
+    failures.into_inner()
 }
 
 fn run(path: &Path, record: bool) -> anyhow::Result<()> {
     let expected = Script::parse(&decode(&std::fs::read(path)?)?)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
-    let actual = runtime.block_on(shell::play(&expected))?;
+    let actual = shell::play(&expected)?;
     match expected.difference(&actual) {
         None => Ok(()),
         Some(_) if record => Ok(std::fs::write(path, actual.to_string())?),

@@ -33,7 +33,7 @@ use crate::sent_files::Uploads;
 
 /// The name of every scenario's project, of its stack for production, and of the folder with its files.
 pub const PROJECT: &str = "shop";
-const USUAL_NODES: &str = "m1 m2 m3";
+pub const USUAL_NODES: &str = "m1 m2 m3";
 /// The time for a command's first effects, before the next step.
 const TYPING: Duration = Duration::from_secs(1);
 
@@ -54,9 +54,26 @@ pub struct Shell {
 }
 
 /// Returns the script with the output that it has now.
-pub async fn play(script: &Script) -> anyhow::Result<Script> {
+pub fn play(script: &Script) -> anyhow::Result<Script> {
     let first = script.0.iter().find(|step| !step.is_remark());
-    let nodes = first.and_then(|step| step.line.strip_prefix("nodes ")).unwrap_or(USUAL_NODES);
+    let nodes = first.and_then(|step| step.line.strip_prefix("nodes "));
+    in_cluster(nodes.unwrap_or(USUAL_NODES), async |shell| {
+        let mut played = Vec::new();
+        for step in &script.0 {
+            let names_nodes = nodes.is_some() && Some(step) == first;
+            played.push(if names_nodes { Step { body: Vec::new(), ..step.clone() } } else { shell.play(step).await? });
+        }
+        Ok(Script(played))
+    })
+}
+
+/// Runs `steps` in a new cluster with these nodes, and in virtual time.
+pub fn in_cluster<T>(nodes: &str, steps: impl AsyncFnOnce(&mut Shell) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    runtime.block_on(run(nodes, steps))
+}
+
+async fn run<T>(nodes: &str, steps: impl AsyncFnOnce(&mut Shell) -> anyhow::Result<T>) -> anyhow::Result<T> {
     let nodes: Vec<_> = nodes.split(' ').collect();
     ensure!(nodes.iter().any(|name| name.starts_with('m')), "one node must be a manager, such as m1");
     ensure!(nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len(), "two nodes have the same name");
@@ -74,35 +91,11 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
         environment: None,
         files: BTreeMap::new(),
     };
-    let steps = async {
-        let mut played = Vec::new();
-        for step in &script.0 {
-            let body = match step.line.strip_prefix("file ") {
-                Some(name) => {
-                    shell.files.insert(name.into(), step.body.join("\n") + "\n");
-                    step.body.clone()
-                }
-                None if step.is_remark() || (step.line.starts_with("nodes ") && Some(step) == first) => Vec::new(),
-                None => {
-                    let output =
-                        shell.step(step).await.with_context(|| format!("line {}: {}", step.number, step.line))?;
-                    output
-                        .iter()
-                        .flat_map(|text| text.lines())
-                        .filter(|line| !line.is_empty())
-                        .map(without_ids)
-                        .collect()
-                }
-            };
-            played.push(Step { body, ..step.clone() });
-        }
-        Ok(Script(played))
-    };
     tokio::select! {
         biased;
         () = cluster.lead() => unreachable!("the leader never ends"),
         () = machines.follow_orders(&cluster) => unreachable!("the disks never end"),
-        played = steps => played,
+        played = steps(&mut shell) => played,
     }
 }
 
@@ -111,6 +104,22 @@ fn stacks(cluster: &Arc<Cluster>, machines: &Arc<Machines>, uploads: &Arc<Upload
 }
 
 impl Shell {
+    /// Returns the step with the output that it has now.
+    pub async fn play(&mut self, step: &Step) -> anyhow::Result<Step> {
+        let body = match step.line.strip_prefix("file ") {
+            Some(name) => {
+                self.files.insert(name.into(), step.body.join("\n") + "\n");
+                step.body.clone()
+            }
+            None if step.is_remark() => Vec::new(),
+            None => {
+                let output = self.step(step).await.with_context(|| format!("line {}: {}", step.number, step.line))?;
+                output.iter().flat_map(|text| text.lines()).filter(|line| !line.is_empty()).map(without_ids).collect()
+            }
+        };
+        Ok(Step { body, ..step.clone() })
+    }
+
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
         self.environment = None;
         match step.line.split(' ').collect::<Vec<_>>()[..] {
@@ -159,6 +168,11 @@ impl Shell {
             }
             ["the", "target", "is", "away"] => self.cluster.target.is_away.store(true, Ordering::Relaxed),
             ["the", "target", "is", "back"] => self.cluster.target.is_away.store(false, Ordering::Relaxed),
+            [service, "writes", row] => {
+                let service = self.in_stack(service);
+                let writers: usize = self.machines.all.iter().map(|one| one.engine.write(&service, row)).sum();
+                ensure!(writers > 0, "no container of {service} runs");
+            }
             [service, "exits", "with", code] => self.end(service, code.parse()?, Cause::Exited)?,
             _ => bail!("there is no such step: see README.md"),
         }
