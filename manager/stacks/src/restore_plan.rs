@@ -52,8 +52,8 @@ pub struct RestorePlan {
 }
 
 /// # Errors
-/// When nothing fits the choice. That is never "not found", so that a client can tell it from a manager without the
-/// route.
+/// When nothing fits the choice. The error is never "not found", because a client reads status 404 as a manager
+/// that lacks this route.
 pub async fn plan(backend: &Backend, stack: &str, choice: &RestoreChoice) -> Result<RestorePlan, StackError> {
     if choice.into.as_deref() == Some(stack) {
         return Err(StackError::Invalid(format!("--as needs another name than {stack}")));
