@@ -5,12 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use skep_proto::model::stack::wanted::DECLARATION;
 use skep_proto::model::stack::wanted::sources::Environment;
 
 use super::kube::known::{ClusterContext, StackContext};
 use super::problem::{FileId, Problems, SourceLocation};
 use super::stack::{Object, Parts, Stack, covers, origin_key};
-use super::yaml::{self, Node};
+use super::yaml::{self, Node, Value};
 use super::{check, compose, kube};
 
 /// Access to files that the user's files refer to. Paths are absolute.
@@ -144,6 +145,7 @@ impl Scope<'_> {
 }
 
 /// A document, and the directory for its relative paths.
+#[derive(Clone)]
 pub struct Document {
     pub node: Rc<Node>,
     /// Absolute.
@@ -176,6 +178,8 @@ pub struct Opened<'a> {
     /// The paths of all files, and of those with Compose documents.
     origins: BTreeMap<FileId, String>,
     composes: BTreeSet<String>,
+    /// By a service's name in the files, the path of the first file that has it.
+    declarations: BTreeMap<String, String>,
     /// The cluster already has the stack, so its rules need no check.
     is_made: bool,
     cluster: StackContext,
@@ -190,6 +194,7 @@ pub fn open<'a>(inputs: &'a [Input], options: &'a Options, disk: &'a dyn Disk) -
     let mut weight = 0_usize;
     let mut origins = BTreeMap::new();
     let mut composes = BTreeSet::new();
+    let mut declarations = BTreeMap::new();
     for input in inputs.iter().take(MOST_FILES) {
         let file = problems.file(&input.name, &input.text);
         origins.insert(file, input.origin());
@@ -206,6 +211,11 @@ pub fn open<'a>(inputs: &'a [Input], options: &'a Options, disk: &'a dyn Disk) -
                 kubes.push(node);
             } else if !node.is_null() {
                 composes.insert(input.origin());
+                if let Some(Value::Mapping(services)) = node.get("services").map(|services| &services.value) {
+                    for service in services {
+                        declarations.entry(service.key.clone()).or_insert_with(|| input.origin());
+                    }
+                }
                 documents.push(Document { node, directory: input.directory.clone() });
             }
         }
@@ -243,6 +253,7 @@ pub fn open<'a>(inputs: &'a [Input], options: &'a Options, disk: &'a dyn Disk) -
         kubes,
         origins,
         composes,
+        declarations,
         is_made: false,
         cluster: StackContext::default(),
         problems,
@@ -291,6 +302,13 @@ impl Opened<'_> {
         let mut origins: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for key in keys_of(&parts) {
             origins.insert(key, composes.clone());
+        }
+        for service in &parts.services {
+            if composes.len() > 1
+                && let Some(file) = self.declarations.remove(&service.key)
+            {
+                origins.insert(origin_key(DECLARATION, &service.spec.annotations.name), vec![file]);
+            }
         }
         let cluster = ClusterContext::of_stack(&self.cluster, !parts.services.is_empty());
         let of_kube = kube::earlier::read(&self.kubes, earlier, &cluster, &given, problems);

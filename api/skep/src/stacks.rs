@@ -43,17 +43,10 @@ pub(super) fn routes() -> Router<App> {
         .route("/skep/stacks/{name}/recipient", post(recipient))
 }
 
-#[derive(Deserialize)]
-struct ApplyQuery {
-    #[serde(default)]
-    stop_at_dropped_hosts: Flag,
-}
-
 /// `POST /skep/stacks/apply`: returns the plan of a stack, and writes it (`skep apply`).
 async fn apply(
     app: App,
     limit: Option<Extension<StackLimit>>,
-    Query(query): Query<ApplyQuery>,
     headers: http::HeaderMap,
     body: Body,
 ) -> Result<Json<Answer>, ApiError> {
@@ -63,7 +56,6 @@ async fn apply(
         serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;
     drop(bytes);
     super::old_client::check(&headers, &request.wanted)?;
-    let request = Request { stop_at_dropped_hosts: query.stop_at_dropped_hosts.0, ..request };
     Ok(Json(stacks.apply(request).await.or_else(Answer::of_error)?))
 }
 

@@ -6,7 +6,6 @@
 //! skep stack rm, skep down, the end of a preview -> removal/
 //! ```
 
-mod amendment;
 mod apply;
 mod credentials;
 mod export;
@@ -41,12 +40,11 @@ mod tests;
 mod transactions;
 mod unattended;
 pub mod unsettled;
-mod variables;
+mod values;
 
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
 
-pub use amendment::Amendment;
 pub use life_cycles::with_swarm_life_cycle;
 pub use limit::StackLimit;
 pub use messages::{Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
@@ -62,7 +60,8 @@ pub use stacks::Stacks;
 pub use storage::backups::{empty_starts, empty_volumes};
 pub use takeover::Takeovers;
 pub use unattended::Unattended;
-pub use variables::{VariablesAnswer, VariablesOutcome, VariablesRequest};
+pub use values::amendment::Amendment;
+pub use values::change::{Existing, VariablesAnswer, VariablesOutcome, VariablesRequest};
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.
 pub const MAX_REQUEST_BYTES: usize = 128 << 20;

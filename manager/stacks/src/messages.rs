@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_core::apply::{Accepted, Base64, DroppedHosts, FileContent};
+use skep_core::apply::{Accepted, Base64, FileContent};
 use skep_docker_json::plan::Report;
 use skep_docker_json::stack::WantedForm;
 use skep_manifest::Stack;
 use skep_proto::model::credentials::Credentials;
 use skep_proto::model::stack::plan::{How, Loss, Refusal};
+use skep_proto::model::stack::variables::VariableChanges;
 use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 
 use crate::Revision;
@@ -43,10 +44,6 @@ pub struct Request {
     pub dry_run: bool,
     /// Only return the plan if it has [`Answer::doubts`], so that the client can ask its user.
     pub stop_at_doubts: bool,
-    /// The same for [`Answer::dropped_hosts`]. It is sent in the query, because a manager of 0.6.0 refuses a field that
-    /// it does not know.
-    #[serde(skip)]
-    pub stop_at_dropped_hosts: bool,
     /// Accepted and ignored, like the next field: the client of 0.6.0 sends them.
     #[serde(skip_serializing)]
     pub needs_version_11: bool,
@@ -61,6 +58,12 @@ pub struct Request {
     /// Of a restore: the one-offs that had completed when its data was saved.
     #[serde(skip)]
     pub completed: Option<BTreeSet<String>>,
+    /// Of a restore under another name, which has the values of its backup.
+    #[serde(skip)]
+    pub is_copy: bool,
+    /// See [`skep_core::apply::Proposal::earlier_values`]. The manager finds that out.
+    #[serde(skip)]
+    pub earlier_values: Option<VariableChanges>,
 }
 
 impl Request {
@@ -88,18 +91,25 @@ impl Request {
         }
     }
 
+    pub(crate) fn is_restore(&self) -> bool {
+        self.completed.is_some()
+    }
+
+    /// Keeps only these secrets and configs, with their contents.
+    pub(crate) fn retain_files(&mut self, is_kept: impl Fn(&FileWanted) -> bool) {
+        self.contents.resize(self.wanted.files.len(), None);
+        let all = std::mem::take(&mut self.wanted.files).into_iter().zip(std::mem::take(&mut self.contents));
+        for (file, content) in all.filter(|(file, _)| is_kept(file)) {
+            self.wanted.files.push(file);
+            self.contents.push(content);
+        }
+    }
+
     /// Returns to `revision`. It names secrets and configs by their names in the cluster, where they still exist.
     pub fn of_rollback(revision: &Revision, last: &Revision) -> Self {
         let used: BTreeSet<_> = revision.wanted.references().collect();
-        let file = |(kind, name): (_, String)| FileWanted {
-            kind,
-            key: name.clone(),
-            name,
-            is_named: true,
-            has_content: false,
-        };
         let wanted = Wanted {
-            files: used.into_iter().map(file).collect(),
+            files: used.iter().map(|(kind, name)| FileWanted::existing(*kind, name)).collect(),
             is_rollback: true,
             scope: revision.wanted.origins.values().flatten().cloned().collect(),
             ..revision.pinned()
@@ -136,13 +146,7 @@ pub struct Answer {
     pub pulled: Vec<String>,
     /// Services that may come from the given files or from others, and are kept.
     pub doubts: Vec<String>,
-    /// One of the warnings names them.
-    #[serde(skip_serializing_if = "DroppedHosts::is_empty")]
-    pub dropped_hosts: DroppedHosts,
     pub warnings: Vec<String>,
-    /// The warnings about what is not done as the files say. Where nobody reads warnings, they are failures.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub omissions: Vec<String>,
     /// `None` if the plan was only returned.
     pub accepted: Option<Accepted>,
     /// By relative path. The client adds it to [`Request::offers`], and asks again.

@@ -34,6 +34,9 @@ impl StackPlanner for Releases {
     }
 
     fn plan(&self, state: &Arc<View>, stack: &str, now: Timestamp) -> StackPlan {
+        if let Some(step) = crate::values::undo::plan(state, stack) {
+            return StackPlan { actions: vec![step.into()], recheck_at: Some(now), resolve: Resolve::Never };
+        }
         let ReleaseSteps { mut actions, mut recheck_at } = plan_open_releases(state, stack, now);
         if recheck_at.is_none() {
             let (steps, next) = upkeep::plan(state, stack, now);

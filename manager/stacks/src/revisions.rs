@@ -10,7 +10,7 @@ use skep_docker_json::stack::RevisionJson;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::stack::release::{Cause, Release};
 use skep_proto::model::stack::revision::Revision;
-use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::{DECLARATION, Wanted, origin_key};
 
 use crate::StackError;
 use crate::release::{StoredRelease, packing};
@@ -126,9 +126,8 @@ fn undone(history: &History, failed: u64, restored: &BTreeSet<String>) -> Option
         };
         let spec = &before.wanted.services[name];
         let undone = wanted.services.insert(name.clone(), spec.clone());
-        if undone.is_none() {
-            wanted.origins.extend(before.wanted.origin("service", name));
-        }
+        wanted.origins.remove(&origin_key(DECLARATION, name));
+        wanted.origins.extend(before.wanted.origin("service", name));
         // The service may have kept the spec of another failed release, and returned to that.
         let others = earlier.filter(|one| one.number > before.number || before.failed);
         for other in others.map(|one| &one.wanted.services[name]).chain(&undone) {
@@ -167,7 +166,7 @@ mod tests {
     use skep_docker_json::as_json::AsJson;
     use skep_proto::model::FileKind;
     use skep_proto::model::stack::revision::{are_same, config_name};
-    use skep_proto::model::stack::wanted::{FileWanted, origin_key};
+    use skep_proto::model::stack::wanted::FileWanted;
 
     use super::*;
     use crate::testing::{Cluster, STACK};

@@ -2,6 +2,7 @@
 
 use skep_core::view::View;
 use skep_proto::model::ServiceSpec;
+use skep_proto::model::stack::revision::keep_secrets;
 
 use crate::{Request, Revision, StackError, revisions};
 
@@ -10,7 +11,7 @@ use crate::{Request, Revision, StackError, revisions};
 pub struct Rollback {
     /// By default the [previous](Revision::previous) one.
     pub revision: Option<u64>,
-    /// The services keep the secrets that they have now.
+    /// The services keep their secrets even if the release that is rolled back has changed nothing else.
     pub keep_secrets: bool,
 }
 
@@ -26,7 +27,9 @@ pub(crate) fn request(state: &View, stack: &str, rollback: Rollback) -> Result<R
     };
     let target = find(&revisions, stack, rollback.revision).map_err(StackError::Invalid)?;
     if rollback.keep_secrets {
-        return Ok(Request::of_rollback(&target.with_secrets_of(&present_specs(state, stack)), last));
+        let mut target = target.clone();
+        keep_secrets(&mut target.wanted, &present_specs(state, stack));
+        return Ok(Request::of_rollback(&target, last));
     }
     Ok(Request::of_rollback(target, last))
 }
@@ -42,7 +45,7 @@ fn find<'a>(revisions: &'a [Revision], stack: &str, number: Option<u64>) -> Resu
     })
 }
 
-fn present_specs(state: &View, stack: &str) -> Vec<ServiceSpec> {
+pub(crate) fn present_specs(state: &View, stack: &str) -> Vec<ServiceSpec> {
     let services = state.services();
     let own = services.iter().filter(|service| !service.pending_delete && service.spec.annotations.is_of(stack));
     own.map(|service| service.spec.clone()).collect()

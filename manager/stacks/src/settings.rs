@@ -29,6 +29,9 @@ pub struct SettingsChange {
     /// Replaces all variables, before `set` and `unset`.
     pub variables: Option<Variables>,
     pub set: Variables,
+    /// Those of `set` that must not have another value yet.
+    #[serde(skip)]
+    pub only_new: BTreeSet<String>,
     pub unset: BTreeSet<String>,
     pub allow: Rights,
     pub revoke: Rights,
@@ -160,6 +163,15 @@ impl SettingsChange {
     fn apply(&self, mut stack: Stack) -> Result<Stack, String> {
         if let Some(all) = &self.variables {
             stack.variables.clone_from(all);
+        }
+        let is_replaced =
+            |name: &&String| stack.variables.get(*name).is_some_and(|own| self.set.get(*name) != Some(own));
+        let replaced: Vec<_> = self.only_new.iter().filter(is_replaced).cloned().collect();
+        if !replaced.is_empty() {
+            let names = skep_proto::text::listed(&replaced, "and");
+            return Err(format!(
+                "this would replace the stored value of {names}, which needs --force; nothing was changed"
+            ));
         }
         stack.variables.extend(self.set.clone());
         stack.rights.extend(self.allow.iter().cloned());

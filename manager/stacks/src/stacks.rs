@@ -175,7 +175,7 @@ impl Stacks {
     /// The apply that gives the stack's services its stored variables.
     pub async fn amendment(&self, stack: &str) -> Result<crate::Amendment, StackError> {
         let stack = stack.to_owned();
-        self.compute(move |state| crate::amendment::of(state, &stack)).await
+        self.compute(move |state| crate::values::amendment::of(state, &stack)).await
     }
 
     /// The apply that returns the stack to a revision.

@@ -210,21 +210,6 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
 }
 
 #[test]
-fn a_dropped_host_stops_only_a_client_that_can_ask() {
-    let mut cluster = Cluster::new();
-    cluster.apply("services: {web: {image: x, x-route: a.test}}");
-    let mut request = cluster.request("services: {web: {image: x, x-route: b.test}}");
-    let warned = cluster.decide(&request).answer;
-    assert_eq!(warned.dropped_hosts.0, ["a.test"]);
-    assert!(warned.accepted.is_some() && warned.warnings.contains(&warned.dropped_hosts.warning().unwrap()));
-    request.stop_at_dropped_hosts = true;
-    let stopped = cluster.decide(&request);
-    assert!(stopped.apply.is_none() && stopped.answer.accepted.is_none() && stopped.answer.refusals.is_empty());
-    // A manager of 0.6.0 would refuse the field.
-    assert!(json!(request).get("stop_at_dropped_hosts").is_none());
-}
-
-#[test]
 fn specs_that_no_reader_of_files_makes_are_refused() {
     let specs = [
         json!(1),

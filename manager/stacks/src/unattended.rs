@@ -28,7 +28,6 @@ pub struct Unattended {
 /// What an apply cannot do as its files say.
 pub(crate) struct Shortfall {
     is_unattended: bool,
-    omissions: Vec<String>,
     pulled: Vec<String>,
     /// Images that are not available.
     pub images: Vec<Refusal>,
@@ -59,8 +58,8 @@ impl Answer {
 }
 
 impl Shortfall {
-    pub fn new(request: &Request, omissions: Vec<String>) -> Self {
-        Self { is_unattended: request.unattended.is_some(), omissions, pulled: Vec::new(), images: Vec::new() }
+    pub fn new(request: &Request) -> Self {
+        Self { is_unattended: request.unattended.is_some(), pulled: Vec::new(), images: Vec::new() }
     }
 
     /// Looks for the images that services do not run yet, and for those of earlier builds.
@@ -95,32 +94,26 @@ impl Shortfall {
         self.images.extend(join_all(searches).await.into_iter().flatten());
     }
 
-    /// Adds warnings. An unattended apply with any omission is refused instead.
+    /// Adds a warning for each missing image. An unattended apply is refused instead.
     pub fn add_to(&self, answer: &mut Answer) {
         answer.pulled.clone_from(&self.pulled);
-        let has_omissions = !(self.omissions.is_empty() && answer.omissions.is_empty());
-        let services: BTreeSet<_> = self.images.iter().map(|missing| missing.about.clone()).collect();
-        for text in self.omissions.iter().chain(self.images.iter().map(|missing| &missing.message)) {
-            answer.warnings.push(text.clone());
-            answer.omissions.push(text.clone());
+        if !self.is_unattended {
+            answer.warnings.extend(self.images.iter().map(|missing| missing.message.clone()));
+            return;
         }
-        if !self.is_unattended || (answer.refusals.is_empty() && answer.omissions.is_empty()) {
+        if answer.refusals.is_empty() && self.images.is_empty() {
             return;
         }
         let names: BTreeSet<_> = answer.open_losses().into_iter().map(|loss| loss.name.clone()).collect();
+        let services: BTreeSet<_> = self.images.iter().map(|missing| missing.about.clone()).collect();
         answer.cause = Some(if !names.is_empty() {
             Cause::Losses { names: names.into_iter().collect() }
         } else if !answer.refusals.is_empty() {
             Cause::Refused
-        } else if has_omissions {
-            Cause::Omissions
         } else {
             Cause::Images { services: services.into_iter().collect() }
         });
-        answer.warnings.retain(|text| !answer.omissions.contains(text));
-        answer
-            .refusals
-            .extend(answer.omissions.iter().map(|text| Refusal { about: String::new(), message: text.clone() }));
+        answer.refusals.extend_from_slice(&self.images);
         answer.accepted = None;
     }
 }
@@ -132,16 +125,18 @@ mod tests {
     use crate::testing::Cluster;
 
     #[test]
-    fn an_omission_warns_a_person_and_stops_a_deployment() {
+    fn a_missing_image_warns_a_person_and_stops_a_deployment() {
         let cluster = Cluster::new();
         let outcome = |unattended| {
             let request = Request { unattended, ..cluster.request("services: {a: {image: x}}") };
             let Decision { mut answer, .. } =
                 plan(&request, Default::default(), &Default::default(), &cluster.state()).unwrap();
-            Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
+            let images = vec![Refusal { about: "a".into(), message: "a needs the image x".into() }];
+            Shortfall { images, ..Shortfall::new(&request) }.add_to(&mut answer);
             (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };
         assert_eq!(outcome(None), (1, 0, None, false));
-        assert_eq!(outcome(Some(Unattended::default())), (0, 1, Some(Cause::Omissions), true));
+        let cause = Cause::Images { services: vec!["a".into()] };
+        assert_eq!(outcome(Some(Unattended::default())), (0, 1, Some(cause), true));
     }
 }

@@ -27,6 +27,20 @@ pub fn read(file: FileId, text: &str, outer: &Variables, into: &mut Variables, p
     }
 }
 
+/// The line from which [`read`] gets exactly this value.
+pub fn line(name: &str, value: &str) -> String {
+    let mut line = format!("{name}=\"");
+    for c in value.chars() {
+        match c {
+            '\n' => line.push_str("\\n"),
+            '\r' => line.push_str("\\r"),
+            '"' | '\\' | '$' => line.extend(['\\', c]),
+            c => line.push(c),
+        }
+    }
+    line + "\""
+}
+
 /// The lines of a file that set these variables.
 pub fn only(text: &str, is_wanted: impl Fn(&str) -> bool) -> String {
     let mut rest = text.trim_start();
@@ -197,6 +211,13 @@ mod tests {
             ("I", "$A"),
         ];
         assert_eq!(parse(text), Ok(variables(&expected)));
+    }
+
+    proptest! {
+        #[test]
+        fn a_written_line_is_read_as_the_same_value(value in r#"[a-c$'"\\#{} \n\r\t=é]{0,12}"#) {
+            prop_assert_eq!(parse(&line("A", &value)), Ok(variables(&[("A", &value)])));
+        }
     }
 
     #[test]

@@ -26,13 +26,32 @@ const MAX_EXTENDS: usize = 50;
 
 pub fn load(documents: Vec<Document>, options: &Options, disk: &dyn Disk, problems: &mut Problems) -> Project {
     let mut loader = Loader::new(options, disk, problems);
-    let variables = if documents.is_empty() { options.environment.clone() } else { loader.project_variables() };
+    let variables = if documents.is_empty() {
+        options.environment.clone()
+    } else {
+        loader.project_variables(host_for_dotenv(&documents, options, disk))
+    };
     if loader.is_incomplete {
         // Only the name is of use. Further problems may just follow from the missing variables.
         let project = load_with(documents, variables, options, disk, &mut Problems::new());
         return Project { is_incomplete: true, ..project };
     }
     load_with(documents, variables, options, disk, problems)
+}
+
+/// The value of [`HOST`], if a file of variables refers to it. It follows from the stack's name, which those files may
+/// set, so they are read once without it.
+fn host_for_dotenv(documents: &[Document], options: &Options, disk: &dyn Disk) -> Option<String> {
+    if options.domain.is_empty() {
+        return None;
+    }
+    let mut problems = Problems::new();
+    let variables = Loader::new(options, disk, &mut problems).project_variables(None);
+    if variables.contains_key(HOST) || !problems.references().values().any(|found| found.valueless.contains(HOST)) {
+        return None;
+    }
+    let name = load_with(documents.to_vec(), variables, options, disk, &mut problems).name;
+    Some(addresses::host(&name, &options.domain))
 }
 
 fn load_with(
@@ -46,7 +65,7 @@ fn load_with(
     let of_production = || {
         let env_files = if options.own_environment.is_some() { None } else { options.env_files.clone() };
         let options = Options { own_environment: None, env_files, stored: Variables::new(), ..options.clone() };
-        Loader::new(&options, disk, &mut Problems::new()).project_variables()
+        Loader::new(&options, disk, &mut Problems::new()).project_variables(None)
     };
     let Some(environment) = &options.own_environment else {
         let naming = if options.stored.is_empty() { variables.clone() } else { of_production() };
@@ -177,9 +196,11 @@ impl<'a> Loader<'a> {
     }
 
     /// The caller's override the stored ones, and those the files'. A warning names each that is overridden.
-    fn project_variables(&mut self) -> Variables {
+    fn project_variables(&mut self, host: Option<String>) -> Variables {
         let Options { directory, env_files, environment, stored, .. } = self.options;
-        let outer = Variables::from_iter(stored.clone().into_iter().chain(environment.clone()));
+        let mut outer = stored.clone();
+        outer.extend(environment.clone());
+        outer.extend(host.map(|host| (HOST.to_owned(), host)));
         let mut variables = self.of_files(directory, env_files.as_deref(), &outer);
         let is_cloned = self.options.earlier_dotenv.is_some();
         let others = |given: &Variables| {

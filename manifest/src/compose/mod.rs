@@ -146,6 +146,9 @@ impl<'a> TopLevel<'a> {
                 "version" => {}
                 "x-protect" => top.protect = Some(&entry.value),
                 "x-life-cycle" => top.life_cycle = Some(&entry.value),
+                "x-protected" | "x-protection" if entry.value.as_text().is_some() => {
+                    problems.add(entry.location, format!("{} protects nothing: write x-protect", entry.key));
+                }
                 // Anchors stand here, under any name.
                 key if key.starts_with("x-") => {}
                 _ => unknown_key(entry, "a Compose file", &TOP_LEVEL, problems),

@@ -182,6 +182,10 @@ impl Shell {
         let options =
             Options { stack: Some(PROJECT.into()), directory, environment, profiles, is_swarm, ..Options::default() };
         let options = Options { stored: values.variables, domain: values.domain, own_environment, ..options };
+        let last = revisions.last().map(|last| &last.wanted);
+        let dotenv = last.and_then(|last| last.sources.as_ref()?.dotenv()).filter(|text| !text.is_empty());
+        let earlier_dotenv = if self.is_file(&options.dotenv()) { None } else { dotenv.cloned() };
+        let options = Options { earlier_dotenv, ..options };
         let mut stack = skep_manifest::read(&inputs, &options, self).map_err(|problems| problems.to_string())?;
         if !flags.service.is_empty() {
             stack.select(&flags.service).map_err(|error| error.to_string())?;
@@ -189,6 +193,10 @@ impl Shell {
         stack.checkout.iter_mut().for_each(|checkout| {
             checkout.is_commit = is_commit;
             checkout.is_pushed = is_commit;
+            checkout.has_default_files = flags.file.is_empty();
+            let earlier = last.iter().flat_map(|last| last.origins.values().flatten());
+            let is_missing = |path: &&String| !self.files.contains_key(path.rsplit('/').next().unwrap_or_default());
+            checkout.missing_files = earlier.filter(is_missing).cloned().collect();
             self.find_paths(checkout);
         });
         output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));

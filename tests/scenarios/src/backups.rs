@@ -34,6 +34,8 @@ struct JobFlags {
     copy: Option<String>,
     #[arg(long)]
     node_is_off: bool,
+    #[arg(long)]
+    accept_loss: Vec<String>,
 }
 
 impl Shell {
@@ -62,7 +64,8 @@ impl Shell {
             },
         };
         let paths = flags.path.iter().cloned().collect();
-        let restore = Restore { point, paths, node_is_off: flags.node_is_off, ..Restore::default() };
+        let accepted_losses = flags.accept_loss.iter().cloned().collect();
+        let restore = Restore { point, paths, accepted_losses, node_is_off: flags.node_is_off, ..Restore::default() };
         let stack = flags.copy.clone().unwrap_or_else(|| self.stack());
         self.run_job(&stack, Work::Restore(restore), &flags).await
     }

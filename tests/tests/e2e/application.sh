@@ -42,7 +42,8 @@ says GREETING=hello skep exec web env
 says new-key skep exec db cat /run/secrets/key
 says 'started hello' skep logs web
 says 'started hello' skep logs
-refused 'is stored, but' skep env set GREETING=bad
+refused 'was undone' skep env set GREETING=bad
+says '^hello$' skep env get GREETING
 says GREETING=hello skep exec web env
 skep env unset GREETING -d
 soon lacks GREETING skep exec web env
@@ -76,6 +77,10 @@ echo .env >.skepignore
 refused 'to .dockerignore' skep apply -e staging -f whole.yaml
 echo KEY=own-key >staging.env
 skep env import -e staging staging.env
+skep env export >saved.env
+says '^KEY="new-key"$' cat saved.env
+refused 'stored value of KEY' skep env import -e staging saved.env
+says 'KEY keeps its value' skep env import -e staging --keep-stored saved.env
 says 'published port 15432' skep apply -e staging --wait=ready
 says https://shop-staging.apps.test skep status -e staging
 lacks first skep exec --environment staging db env
@@ -93,7 +98,7 @@ says 'Deleted data' skep down -e staging --volumes --yes
 refused 'no variable' skep env get -e staging PASSWORD
 
 skep restart db
-says 'variable' skep rollback 2 --dry-run
+says "today's value of KEY" skep rollback 2 --dry-run
 refused 'another manager' skep node retire m1
 says 'has left' skep node retire w1
 soon says order skep exec db cat /data/orders

@@ -240,14 +240,17 @@ fn a_running_stack_is_followed_with_its_variables_and_approved_rights_which_end_
     let (is_done, said) = shop.follow_web(&[]);
     let approval = "stack retry shop --allow port:8080 --allow read:/etc/passwd --allow image:team/app";
     assert!(!is_done && said.contains(approval), "{said}");
-    let said = refusal(approval);
-    assert!(said.contains("it would lose DEBUG, WORD"), "{said}");
+    // The commit lacks `.env`, and gets that of the apply.
+    lab.skep("m1", approval).unwrap();
+    lab.skep("m1", "stack follow shop --file compose.yml").unwrap();
+    assert_eq!(values().trim(), "planted 0 sealed");
     // The address, the token and the authority stay.
     let (is_done, said) = shop.follow(&["--env-file", &path(".env")], "");
     assert!(is_done && said.contains("stack shop: "), "{said}");
     assert_eq!(values().trim(), "planted 0 sealed");
     assert_eq!(lab.skep("m1", "stack variables shop --unset DEBUG").unwrap().trim(), "WORD");
-    assert!(refusal("stack retry shop").contains("--accept-loss DEBUG"));
+    let failure = shop.push("m1", field(&said, "Webhook secret:"), &[(".gitignore", "app.env"), (".env", "")]);
+    assert!(failure.contains("--accept-loss DEBUG"), "{failure}");
     lab.skep("m1", "stack retry shop --accept-loss DEBUG").unwrap();
     assert_eq!(values().trim(), "planted 1 sealed");
     assert!(!lab.skep("m1", "stack following --json").unwrap().contains("planted"));

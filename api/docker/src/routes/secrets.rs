@@ -1,17 +1,20 @@
 //! `/secrets` and `/configs` (Engine API, Secret, Config). The content of a secret is never returned.
 
-use axum::Router;
 use axum::extract::Path;
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::StatusCode;
 use serde::Deserialize;
 use skep_control::ObjectFilter;
+use skep_core::view::View;
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::service as json_service;
 use skep_docker_json::types::swarm as json;
+use skep_observe::overview::Audience;
+use skep_proto::labels::{FILE_LABEL, STACK_LABEL};
 use skep_proto::model::annotations::Annotations;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{Config, ConfigSpec, Secret, SecretData, SecretSpec};
@@ -92,16 +95,40 @@ async fn remove_secret(app: App, Path(id): Path<String>) -> Result<StatusCode, A
 }
 
 /// `GET /configs` (Engine API, Config, "List configs").
-async fn list_configs(app: App, Query(query): Query<ListQuery>) -> Result<axum::Json<Vec<json::File>>, ApiError> {
+async fn list_configs(
+    app: App,
+    audience: Option<Extension<Audience>>,
+    Query(query): Query<ListQuery>,
+) -> Result<axum::Json<Vec<json::File>>, ApiError> {
     let filter = read_filter(&query.filters)?;
-    let configs = app.control()?.configs(&filter).await?;
-    Ok(axum::Json(configs.iter().map(|c| show_config(c)).collect()))
+    let control = app.control()?;
+    let configs = control.configs(&filter).await?;
+    let state = control.state();
+    Ok(axum::Json(configs.iter().map(|config| show_config_to(audience, config, &state)).collect()))
 }
 
 /// `GET /configs/{id}` (Engine API, Config, "Inspect a config").
-async fn inspect_config(app: App, Path(id): Path<String>) -> Result<axum::Json<json::File>, ApiError> {
-    let config = app.control()?.config(&id).await?;
-    Ok(axum::Json(show_config(&config)))
+async fn inspect_config(
+    app: App,
+    audience: Option<Extension<Audience>>,
+    Path(id): Path<String>,
+) -> Result<axum::Json<json::File>, ApiError> {
+    let control = app.control()?;
+    let config = control.config(&id).await?;
+    Ok(axum::Json(show_config_to(audience, &config, &control.state())))
+}
+
+/// A Compose file may write a stored variable into a config, so viewers get no content from a stack that has any.
+fn show_config_to(audience: Option<Extension<Audience>>, config: &Config, state: &View) -> json::File {
+    let labels = &config.spec.annotations.labels;
+    let has_variables = |stack: &String| !state.stack(stack).is_ok_and(|stack| stack.variables.is_empty());
+    let is_viewer = matches!(audience, Some(Extension(Audience::Viewers)));
+    if !(is_viewer && labels.contains_key(FILE_LABEL) && labels.get(STACK_LABEL).is_some_and(has_variables)) {
+        return show_config(config);
+    }
+    let mut config = config.clone();
+    config.spec.data = Default::default();
+    show_config(&config)
 }
 
 /// `POST /configs/create` (Engine API, Config, "Create a config").

@@ -118,7 +118,7 @@ pub struct RollbackFlags {
     /// Only show what would be changed
     #[arg(long)]
     dry_run: bool,
-    /// Keep the services' current secrets instead of restoring the revision's secrets
+    /// Keep the current secrets also if the last release has changed nothing else
     #[arg(long)]
     keep_secrets: bool,
     #[command(flatten)]

@@ -6,7 +6,7 @@ use skep_proto::model::dependency::Condition;
 use skep_proto::model::stack::plan::{Plan, PlanStep};
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Service, ServiceSpec};
+use skep_proto::model::{Dialect, Service, ServiceSpec};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
@@ -70,7 +70,9 @@ pub fn release(
         source: clip(proposal.source).to_owned(),
         services: accepted.awaited.iter().map(|name| (name.clone(), unwritten(name))).collect(),
         // Swarm and Kubernetes undo nothing, and a rollback is never rolled back.
-        can_undo: proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment,
+        can_undo: proposal.wanted.checkout.is_some()
+            || (proposal.wanted.is_amendment && proposal.wanted.has(Dialect::Compose)),
+        is_amendment: proposal.wanted.is_amendment,
         ..Release::default()
     };
     let mut replaced: BTreeMap<_, _> = takeover.replaced().map(|one| (one.key(), one)).collect();

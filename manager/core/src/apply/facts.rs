@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::model::stack::plan::{Loss, Refusal};
+use skep_proto::model::stack::plan::{Loss, LossKind, Refusal};
 use skep_proto::model::stack::wanted::checkout::Digests;
 use skep_proto::model::survey::{FoundContainer, Survey, SurveyQuery};
 use skep_proto::model::{NodeId, ServiceSpec};
@@ -102,7 +102,7 @@ impl EmptyStart {
     pub fn add_to(self, remarks: &mut Remarks) {
         let text = self.text();
         if !remarks.losses.iter().any(|known| known.text == text) {
-            remarks.losses.push(Loss { name: self.name, text, about: self.service });
+            remarks.losses.push(Loss::new(LossKind::Data, &self.name, &self.service, text));
         }
     }
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::revision::Revision;
-use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::sources::Sources;
+use skep_proto::model::stack::wanted::{Wanted, file_key};
 
 /// Older revisions are deleted.
 const MAX_REVISIONS: usize = 10;
@@ -35,6 +36,19 @@ impl History {
 
     pub fn last(&self) -> Option<&Revision> {
         self.revisions.last()
+    }
+
+    /// The last revision that has not failed.
+    pub fn last_good(&self) -> Option<&Revision> {
+        self.revisions.iter().rfind(|one| !one.failed)
+    }
+
+    /// The inputs of the last good release with the same main file as `given`, or else with any.
+    pub fn last_sources(&self, given: &Sources) -> Option<&Sources> {
+        let main_file = |sources: &Sources| sources.inputs.first().map(|input| file_key(&input.name));
+        let good = self.revisions.iter().rev().filter(|one| !one.failed);
+        let mut all = good.filter_map(|one| one.wanted.sources.as_deref());
+        all.clone().find(|sources| main_file(sources) == main_file(given)).or_else(|| all.next())
     }
 
     /// The last revision that has not been undone completely.

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `storage` | what the mounts of a Compose file become, before the plan |
 //! | `observe`, `plan` | which objects change, from the files, the cluster and the last revision |
-//! | `guards` | what the plan would lose or break; `writers` and `environments` are two of its checks |
+//! | `writers` | the order of services that write to the same storage |
+//! | `effects` | what the plan would lose, expose or break, and which of that needs consent |
 //! | `one_offs` | which migrations and jobs run again |
 //! | `specs` | whether the Docker API would accept each spec, and which credentials it gets |
 //! | `order`, `trial` | an order of the changes that the admission accepts |
@@ -14,11 +15,11 @@
 
 mod begin;
 mod change;
+pub(crate) mod effects;
 mod environments;
 mod facts;
 mod files;
 mod first_start;
-mod guards;
 mod history;
 mod observe;
 pub mod one_offs;
@@ -44,13 +45,14 @@ use skep_proto::model::validate::InvalidSpec;
 use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
 pub use self::change::{ApplyChange, Object, Outdated, Restore, digest, successors};
+use self::effects::{StackTransition, consent};
 pub use self::environments::production_data;
 pub use self::facts::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
 pub use self::files::{File, FileContent, files};
 pub use self::history::History;
 use self::plan::{Observed, plan, remembered};
 pub use self::proposal::*;
-use crate::release::ReplacedByRelease;
+use crate::release::{Member, ReplacedByRelease};
 use crate::view::View;
 
 /// Plans an apply, tries it on a copy, and returns what is to be written. `replaced` must have all open releases of
@@ -67,7 +69,10 @@ pub fn decide(
 ) -> Result<Decision, Unreadable> {
     let wanted = proposal.wanted;
     let observed = observe::observe(state, wanted, proposal.contents, &history);
-    let mut plan = whole_plan(proposal, &history, &observed, &remarks, state)?;
+    let mut plan = whole_plan(proposal, &observed, &remarks, state);
+    let change = StackTransition::new(wanted, &plan, &observed, &history, &remarks, state);
+    let verdict = consent::judge(effects::of(&change)?, &change, proposal.earlier_values.is_some());
+    plan.losses = verdict.losses;
     let mut warnings = trial::check(&mut plan, wanted, state);
     let mut changes = Vec::new();
     let mut invalid = Vec::new();
@@ -86,18 +91,17 @@ pub fn decide(
         warnings.extend(trial::try_out(&mut changes, &mut plan, wanted, state));
     }
     warnings.extend(first_start::warnings(&plan).into_iter().chain(hidden_services(state, wanted)));
-    let dropped_hosts = guards::dropped_hosts(wanted, &history);
-    warnings.extend(dropped_hosts.warning());
+    warnings.extend(verdict.warnings);
     let losses = Loss::unaccepted(&plan.losses, proposal.accepted_losses);
     let refusals = [missing, plan.refusals.clone(), invalid, losses].concat();
     let stack = state.stack(&wanted.name)?;
     let storage = storage::record_after(wanted, state)?;
-    let has_question = (proposal.stop_at_doubts && !plan.doubts.is_empty())
-        || (proposal.stop_at_dropped_hosts && !dropped_hosts.is_empty());
+    let has_question = proposal.stop_at_doubts && !plan.doubts.is_empty();
     if proposal.dry_run || !refusals.is_empty() || has_question {
-        return Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: None, apply: None });
+        return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
     }
-    let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone() };
+    let variables = proposal.earlier_values.cloned().unwrap_or_default();
+    let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone(), variables };
     if stack.clone().with(change.clone()) != stack {
         changes.insert(0, ApplyChange::new(&wanted.name, Object::Stack(Box::new(change))));
     }
@@ -106,6 +110,7 @@ pub fn decide(
     // not push the good revisions out of the history.
     let last = history.last().filter(|last| are_same(&last.wanted, &whole));
     let mut accepted = awaited(wanted, &plan, last, state);
+    accepted.awaited.extend(still_failing(wanted, &history, state));
     accepted.awaited.retain(|name| one_offs::gets_tasks(name, &plan, &completed, state));
     let same = last.filter(|last| plan.is_empty() || last.failed).map(|last| last.number);
     let number = begin::Number::of(state, &wanted.name, &history, same);
@@ -128,7 +133,7 @@ pub fn decide(
         let release = begin::release(proposal, &plan, &accepted, number, remarks.takeover, replaced, state);
         Apply { release, revision, displaced, changes, unneeded }
     });
-    Ok(Decision { plan, refusals, warnings, dropped_hosts, accepted: Some(accepted), apply })
+    Ok(Decision { plan, refusals, warnings, accepted: Some(accepted), apply })
 }
 
 /// Decides what the mounts of a Compose file become, and where its services run. Without the facts that the result
@@ -155,22 +160,17 @@ pub fn new_images(proposal: &Proposal<'_>, history: &History, state: &View) -> B
     specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect()
 }
 
-/// Compares the specs, then adds the API's remarks and what the guards find.
-fn whole_plan(
-    proposal: &Proposal<'_>,
-    history: &History,
-    observed: &Observed,
-    remarks: &Remarks,
-    state: &View,
-) -> Result<Plan, Unreadable> {
+/// Compares the specs, then adds the API's remarks, the order of writers and the one-offs that run again.
+fn whole_plan(proposal: &Proposal<'_>, observed: &Observed, remarks: &Remarks, state: &View) -> Plan {
     let wanted = proposal.wanted;
     let mut plan = plan(wanted, observed, proposal.how);
     let networks = remarks.networks.iter().cloned();
     plan.steps.splice(..0, networks.map(|spec| PlanStep::MakeNetwork { name: spec.annotations.name.clone(), spec }));
     plan.notes.extend_from_slice(&remarks.notes);
-    guards::check(&mut plan, proposal, history, observed, remarks, state)?;
+    plan.refusals.extend_from_slice(&remarks.refusals);
+    writers::check(&mut plan, proposal, state);
     one_offs::complete(&mut plan, wanted, observed, state);
-    Ok(plan)
+    plan
 }
 
 /// The removals of secrets and configs that the plan would have if it had been made with `history`.
@@ -197,6 +197,14 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &View) 
     let others = wanted.services.iter().filter(|(name, spec)| is_retry || is_unfinished(name) || joins_written(spec));
     let awaited = others.map(|(name, _)| name).chain(written.iter().copied()).cloned().collect();
     Accepted { is_retry, awaited, ..Accepted::default() }
+}
+
+/// The service that has failed the last release, if it still fails. No apply of it succeeds before it runs.
+fn still_failing(wanted: &Wanted, history: &History, state: &View) -> Option<String> {
+    let failure = history.last()?.state.as_ref()?.failure()?;
+    let member = Member::of(state, &failure.service, state.now())?;
+    let is_asked_for = wanted.services.contains_key(&failure.service);
+    (is_asked_for && !failure.is_of_one_off && member.keeps_ending()).then(|| failure.service.clone())
 }
 
 fn change_for(step: &PlanStep, proposal: &Proposal<'_>, state: &View) -> Result<ApplyChange, Refusal> {

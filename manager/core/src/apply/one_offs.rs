@@ -17,6 +17,9 @@ use crate::view::View;
 /// Adds steps that run one-offs and pre-deploy steps again. A comparison of specs does not find them, because their
 /// specs are unchanged.
 pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &View) {
+    if wanted.is_amendment {
+        return;
+    }
     if wanted.is_rollback {
         let notes: Vec<_> = plan.steps.iter().filter_map(|step| older_secrets(step, observed)).collect();
         plan.notes.extend(notes);

@@ -11,8 +11,8 @@ use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::stack::plan::{How, Loss, Plan, Refusal};
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::stack::revision::Revision;
+use skep_proto::model::stack::variables::VariableChanges;
 use skep_proto::model::stack::wanted::Wanted;
-use skep_proto::text::listed;
 
 use super::{ApplyChange, FileContent, Takeover};
 use crate::release::{Beginnings, Replaced};
@@ -29,8 +29,8 @@ pub struct Proposal<'a> {
     pub dry_run: bool,
     /// Only make the plan if it has [doubts](Plan::doubts).
     pub stop_at_doubts: bool,
-    /// Only make the plan if it has [`Decision::dropped_hosts`].
-    pub stop_at_dropped_hosts: bool,
+    /// Set only for a rollback that returns nothing but variables or secrets: what it changes in the store.
+    pub earlier_values: Option<&'a VariableChanges>,
     pub accepted_losses: &'a BTreeSet<String>,
     /// Set only for a restore: the one-offs that had completed when the restored data was saved.
     pub completed: Option<&'a BTreeSet<String>>,
@@ -45,9 +45,10 @@ pub struct Proposal<'a> {
 pub struct Remarks {
     pub notes: Vec<String>,
     pub refusals: Vec<Refusal>,
-    /// Refusals of routes to ports on which the present tasks do not listen. They apply only if the service keeps
-    /// running the same program.
-    pub misdirected: Vec<Refusal>,
+    /// Routes to ports on which the present tasks do not listen. They count only if the service keeps running the same
+    /// program.
+    pub misdirected: Vec<Loss>,
+    pub file_values: FileValues,
     pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
     pub takeover: Takeover,
@@ -57,34 +58,29 @@ pub struct Remarks {
     pub author: Option<String>,
 }
 
+/// The variables of `.env` or `--env-file`, at the [last release](super::History::last_sources) and now.
+#[derive(Clone, Default)]
+pub struct FileValues {
+    pub before: BTreeMap<String, String>,
+    pub after: BTreeMap<String, String>,
+}
+
+/// They hold passwords.
+impl std::fmt::Debug for FileValues {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FileValues")
+    }
+}
+
 pub struct Decision {
     pub plan: Plan,
     /// If there are any, nothing is changed.
     pub refusals: Vec<Refusal>,
     pub warnings: Vec<String>,
-    /// One of the warnings names them.
-    pub dropped_hosts: DroppedHosts,
     /// `None` if only the plan was made.
     pub accepted: Option<Accepted>,
     /// `None` if there is nothing to write.
     pub apply: Option<Apply>,
-}
-
-/// The hosts that a stack no longer serves after an apply.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DroppedHosts(pub Vec<String>);
-
-impl DroppedHosts {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn warning(&self) -> Option<String> {
-        if self.is_empty() {
-            return None;
-        }
-        Some(format!("after this apply, the stack no longer serves {}", listed(&self.0, "and")))
-    }
 }
 
 /// The result of an accepted apply. It is sent to clients, so fields may only be added.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
-use skep_proto::model::stack::plan::{Loss, Plan, PlanStep, Prune, Refusal};
+use skep_proto::model::stack::plan::{Loss, LossKind, Plan, PlanStep, Prune, Refusal};
 use skep_proto::model::stack::storage::MountPoint;
 use skep_proto::model::{Dialect, Service, ServiceMode, Task, TaskState};
 
@@ -70,13 +70,12 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &View) {
         }
     }
     plan.steps.sort_by_key(|step| !matches!(step, PlanStep::RemoveService { name, .. } if first.contains(name)));
-    let second_writers = handovers(plan, &new, &wanted.name, state);
-    plan.losses.extend(second_writers);
 }
 
 /// Storage that passes between two services that both stay, which needs consent. The new writer cannot wait for the old
 /// writer's update, because that update often depends on the new writer.
-fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &View) -> Vec<Loss> {
+pub fn handovers(plan: &Plan, state: &View) -> Vec<Loss> {
+    let new = new_writers(plan, state);
     if new.is_empty() {
         return Vec::new();
     }
@@ -101,10 +100,10 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
             "{successor} would write to {source} while the present tasks of {name} still do: run `skep service rm \
              {name}` first, which keeps its data"
         );
-        Some(Loss { name: successor.clone(), text, about: successor.clone() })
+        Some(Loss::new(LossKind::Data, successor, successor, text))
     };
     let is_of_compose =
-        |old: &&Arc<Service>| old.spec.dialect() == Dialect::Compose && old.spec.annotations.is_of(stack);
+        |old: &&Arc<Service>| old.spec.dialect() == Dialect::Compose && old.spec.annotations.is_of(&plan.stack);
     state.services().iter().filter(is_of_compose).filter_map(loss).collect()
 }
 

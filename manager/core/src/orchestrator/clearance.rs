@@ -7,8 +7,9 @@
 //! | held, first spec | prepared, not started; none before its steps are done |
 //! | cleared | as usual; a start waits only a short time for dependencies |
 //!
-//! If a dependency or a step fails, the update fails. A step runs in a task of the first slot, so that it is placed
-//! with the volumes of that slot. The task has a spec version of its own ([`pre_deploy::step_version`]).
+//! If a dependency or a step fails, the update fails. A step that fails while its database [starts](warm_up) is tried
+//! again. A step runs in a task of the first slot, so that it is placed with the volumes of that slot.
+//! The task has a spec version of its own ([`pre_deploy::step_version`]).
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,9 @@ use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
 use skep_proto::model::stack::Stack;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
 
-use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, phases, reboot, takes_tasks, update};
+use super::{
+    Creation, Input, MustMove, Start, dependency, desire, must_move, phases, reboot, takes_tasks, update, warm_up,
+};
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, State, TaskRow};
@@ -143,6 +146,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
             }
         },
         Some(run) if run.task.is_some() => watch_step(input, run, env.now, &mut plan),
+        Some(_) if let Some(until) = retry_at(input).filter(|until| *until > env.now) => plan.recheck(until),
         Some(_) if reboot::delays_steps(state, service, env.now, &mut plan) => {}
         Some(run) if !has_others => plan.groups.extend(start_step(input, run, env)),
         Some(_) => {}
@@ -229,7 +233,7 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
             }
             format!("because the node of the pre-deploy task {task} is lost")
         }
-        Some(row) if reboot::is_retried(state, service, row, now) => {
+        Some(row) if is_retried(state, service, row, now) => {
             return plan.groups.push(Group::of(Change::update(&with_run(service, PreDeployRun { task: None, ..run }))));
         }
         Some(_) | None => format!("due to failure of the pre-deploy task {task}"),
@@ -240,6 +244,21 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
         &why,
         now,
     ));
+}
+
+/// Whether a step may have failed only because its database was still starting, after a failover or in this release.
+fn is_retried(state: &State, service: &Service, row: &TaskRow, now: Timestamp) -> bool {
+    reboot::is_retried(state, service, row, now)
+        || (row.state == TaskState::Failed && warm_up::excuses_crash(state, service, Timestamp(row.updated_ms)))
+}
+
+/// When the pause after the last failed attempt at a step ends.
+fn retry_at(input: &Input<'_>) -> Option<Timestamp> {
+    let is_own =
+        |row: &TaskRow| row.is_step() && pre_deploy::without_step(row.spec_version) == input.service.spec_version;
+    let rows = input.state.rows_of_service(input.reference).map(|(_, row)| row);
+    let failed = rows.filter(|row| is_own(row) && row.state == TaskState::Failed);
+    failed.map(|row| Timestamp(row.updated_ms).after(reboot::RETRY_PAUSE)).max()
 }
 
 fn with_run(service: &Service, run: PreDeployRun) -> Service {

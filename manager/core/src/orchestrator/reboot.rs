@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(900);
 const WARM_UP: Duration = Duration::from_secs(10);
 /// For how long after a failover a task that has failed for good is tried again, and the pause between two attempts.
 const RETRY_FOR: Duration = Duration::from_secs(300);
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(200);
 
 /// The changes that restart a service, if its stack reboots.
@@ -67,11 +67,7 @@ pub(super) fn delays_tasks(state: &State, service: &Service, now: Timestamp, pla
 
 /// Whether the pre-deploy steps of a service still wait for the reboot of its stack.
 pub(super) fn delays_steps(state: &State, service: &Service, now: Timestamp, plan: &mut Plan) -> bool {
-    let has_just_failed = |row: &TaskRow| {
-        row.is_step() && now < Timestamp(row.updated_ms).after(RETRY_PAUSE) && is_retried(state, service, row, now)
-    };
-    let waits = rows(state, service).any(has_just_failed)
-        || is_warming_up(state, service, &rebooted_data(state, service, now), now);
+    let waits = is_warming_up(state, service, &rebooted_data(state, service, now), now);
     poll(waits, now, plan)
 }
 

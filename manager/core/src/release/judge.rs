@@ -40,6 +40,7 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     // verdict short.
     let mut of_one_off = None;
     let mut of_waiting = None;
+    let mut failed = Vec::new();
     let mut others = Vec::new();
     for (member, part) in members.iter().zip(one.release.services.values()) {
         let Some(cause) = cause(state, member, *part, since, now) else {
@@ -53,10 +54,10 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
             // No task has failed, so this service may only have waited for the pre-deploy steps of another service.
             of_waiting.get_or_insert(failure);
         } else {
-            return Verdict::Failed(Box::new(failure));
+            failed.push((member, failure));
         }
     }
-    if let Some(failure) = of_waiting {
+    if let Some(failure) = first_failure(&failed).or(of_waiting) {
         return Verdict::Failed(Box::new(failure));
     }
     let members = others;
@@ -79,6 +80,13 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
             || (member.rollout.last_failure.is_some_and(|(at, _)| at >= began) && !is_stable(member, now))
     };
     if unready.is_some() || members.iter().any(is_doubtful) { Verdict::Pending } else { Verdict::Serving }
+}
+
+/// The failure of a service that depends on no other failed service. Those that do probably fail because of it.
+fn first_failure(failed: &[(&Member, Failure)]) -> Option<Failure> {
+    let has_failed = |name: &str| failed.iter().any(|(other, _)| other.name() == name);
+    let follows = |member: &Member| member.service.spec.dependencies().iter().any(|one| has_failed(&one.service));
+    failed.iter().min_by_key(|(member, _)| follows(member)).map(|(_, failure)| failure.clone())
 }
 
 fn cause(state: &View, member: &Member, part: Part, since: Timestamp, now: Timestamp) -> Option<Cause> {

@@ -5,6 +5,8 @@
 //! | the stack | the service | when the release fails, the service |
 //! |---|---|---|
 //! | has no data | any | is rolled back, so that one version runs |
+//! | has data | keeps its image, in a release of variables | is rolled back, so that one value is in force |
+//! | has data | was only renamed | gets its earlier name again, if another service is rolled back |
 //! | has data | does not fail | stays |
 //! | has data | fails, and has no data of its own | is rolled back |
 //! | has data | waits for a one-off that has failed | is rolled back |
@@ -21,6 +23,7 @@ use skep_proto::model::{ServiceSpec, Timestamp, route};
 use skep_proto::reference::Reference;
 
 use super::undo::{as_restored, is_untouched};
+use crate::apply::effects::names_host;
 use crate::release::{Earlier, Member, Replaced, StoredRelease};
 use crate::view::View;
 
@@ -36,7 +39,14 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &[Replaced], c
     let has_data = specs.any(|spec| spec.task.holds_data());
     let has_given_up = Member::of(state, culprit, now).is_some_and(|culprit| culprit.rollout.has_given_up);
     let may_return = |member: &Member, part: &Part| {
-        !has_data || has_failed(member, *part, culprit) || (has_given_up && awaits_completion(member, culprit))
+        let old = earlier.get(&member.service.spec.annotations.name);
+        let has_only_other_values = one.release.is_amendment
+            && !member.rollout.may_be_converting
+            && old.is_some_and(|old| has_same_images(old, &member.service.spec));
+        !has_data
+            || has_only_other_values
+            || has_failed(member, *part, culprit)
+            || (has_given_up && awaits_completion(member, culprit))
     };
     let members = written(state, one, now);
 
@@ -85,6 +95,7 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &[Replaced], c
             |name: &&&String| !one.release.services.contains_key(**name) && state.service_named(name).is_none();
         undo.restored.extend(earlier.keys().filter(is_gone).map(|name| (*name).clone()));
     }
+    undo_renames(&mut undo, state, &earlier);
     keep_together(&mut undo, state, &earlier, culprit);
     undo
 }
@@ -146,6 +157,26 @@ pub(super) fn closed_routes(state: &View, replaced: &[Replaced], undo: &Undo) ->
         closed.remove(&served.address());
     }
     closed
+}
+
+/// Removes each new service that runs the same image on the storage of a service that the undo creates again. The
+/// services that are rolled back know only the earlier name.
+fn undo_renames(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &ServiceSpec>) {
+    let kept: Vec<_> = undo.kept.iter().filter_map(|name| state.service_named(name)).collect();
+    let gone = undo.restored.iter().filter(|name| state.service_named(name).is_none());
+    let gone: Vec<_> = gone.filter_map(|name| earlier.get(name)).collect();
+    for new in kept.iter().map(|service| &service.spec) {
+        let name = &new.annotations.name;
+        let is_renamed = gone.iter().any(|old| old.task.shares_storage(&new.task) && has_same_images(old, new));
+        let is_needed = kept.iter().any(|other| other.spec.annotations.name != *name && names_host(&other.spec, new));
+        if is_renamed && !is_needed && !earlier.contains_key(name) {
+            undo.removed.extend(undo.kept.take(name));
+        }
+    }
+}
+
+fn has_same_images(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    one.task.images().eq(other.task.images())
 }
 
 /// Adjusts `undo` so that a service that stays at the new version keeps the services that it may need, and the ports,

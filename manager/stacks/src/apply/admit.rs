@@ -13,21 +13,21 @@ use skep_proto::model::stack::wanted::checkout::Checkout;
 use crate::pins::OpenImages;
 use crate::pulls::{self, Due};
 use crate::revisions::Unpacked;
+use crate::values::current::{self, ValueRemarks};
 use crate::{Answer, Request, StackError, StackLimit, Stacks, previews, sealed};
 
 /// Services in one apply: their names must fit into its release.
 const MAX_SERVICES: usize = 10_000;
 
 pub(super) struct Admitted {
-    /// Well formed, with the shape of a preview if it is for one, and with its secrets opened.
+    /// Well formed, with the shape of a preview if it is for one, with its secrets opened, and with today's values.
     pub request: Request,
     pub revisions: Arc<Unpacked>,
     /// The images that may be pinned to a digest.
     pub open_images: OpenImages,
     /// The images whose tags a registry is asked about.
     pub due_pulls: Vec<Due>,
-    /// Warnings about secrets that stay encrypted.
-    pub omissions: Vec<String>,
+    pub values: ValueRemarks,
 }
 
 impl Stacks {
@@ -54,14 +54,32 @@ fn admit(
     if let Some(sources) = &mut request.wanted.sources {
         sources.is_limited |= limit.is_some();
     }
-    let sealed::Opened { refusals, omissions } = sealed::open(&mut request, state);
+    let refusals = sealed::open(&mut request, state);
     if !refusals.is_empty() {
         return Ok(Break(Answer { refusals, ..Answer::default() }));
     }
     let revisions = Arc::new(Unpacked::of(state, &request.wanted.name));
+    let mut values = ValueRemarks::default();
+    if request.wanted.returns() && !request.is_copy {
+        let history = revisions.history(state, &request.wanted.name)?;
+        values = current::apply(&mut request, &history, state)?;
+    }
+    if limit.is_some() && request.earlier_values.is_none() {
+        forget_unstored(&mut request.wanted, state)?;
+    }
     let open_images = OpenImages::of(&request, &revisions, state);
     let due_pulls = pulls::due(&request, state);
-    Ok(Continue(Admitted { request, revisions, open_images, due_pulls, omissions }))
+    Ok(Continue(Admitted { request, revisions, open_images, due_pulls, values }))
+}
+
+/// An undo stores the variables of an earlier revision again. Only admins may choose their values, so the revision of a
+/// limited client has none that the stack does not store.
+fn forget_unstored(wanted: &mut Wanted, state: &View) -> Result<(), StackError> {
+    let stored = crate::settings::values(state, &wanted.name)?.variables;
+    if let Some(sources) = &mut wanted.sources {
+        sources.stored.retain(|name, value| stored.get(name) == Some(value));
+    }
+    Ok(())
 }
 
 /// An environment never mounts the project's folders on a node, and is not sent what production has written there.
@@ -150,6 +168,17 @@ mod tests {
         assert!(admit_staging("./db:/data:ro", IDENTITY, PathKind::Directory).is_continue());
         assert!(admit_staging("./db:/data", None, PathKind::Directory).is_break(), "over the network");
         assert!(admit_staging("./db:/data", None, PathKind::Missing).is_continue(), "from another machine");
+    }
+
+    #[test]
+    fn a_limited_client_cannot_claim_a_stored_value() {
+        let cluster = Cluster::new();
+        let state = cluster.state();
+        let mut request = cluster.request("services: {web: {image: x}}");
+        request.wanted.sources.as_mut().unwrap().stored.insert("ROOT".into(), "true".into());
+        let limit = StackLimit::of_repository(cluster.stack, &state);
+        let Continue(admitted) = admit(request, Some(&limit), &state).unwrap() else { panic!("it is refused") };
+        assert!(admitted.request.wanted.sources.unwrap().stored.is_empty());
     }
 
     #[test]

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use skep_core::apply::{Apply, Proposal, Remarks};
+use skep_core::apply::{Apply, FileValues, History, Proposal, Remarks};
 use skep_core::view::View;
 use skep_docker_json::plan::Shown;
 use skep_docker_json::time::rfc3339;
+use skep_manifest::sources::variables;
+use skep_proto::model::stack::wanted::Wanted;
 
 use super::gather::Gathered;
 use crate::revisions::Unpacked;
+use crate::values::conceal::{conceal, interpolated};
 use crate::{Answer, Request, StackError, StackLimit, Stacks, protection, release};
 
 pub struct Decision {
@@ -55,8 +58,11 @@ pub fn plan(
     let is_outdated = history.last_number() != request.last_revision;
     remarks.notes.extend(protection::note(&request.wanted, state)?);
     remarks.notes.extend(protection::failed_restore(stack, state));
+    remarks.file_values = file_values(&request.wanted, &history);
+    let mut stored = interpolated(&request.wanted);
+    stored.extend(history.last().into_iter().flat_map(|last| interpolated(&last.wanted)));
     let replaced = release::replaced::of_open_releases(state, stack);
-    let skep_core::apply::Decision { plan, refusals, warnings, dropped_hosts, accepted, mut apply } =
+    let skep_core::apply::Decision { plan, refusals, warnings, accepted, mut apply } =
         skep_core::apply::decide(&request.proposal(), history, &replaced, remarks, state)?;
     if is_outdated && accepted.is_some() {
         return Err(StackError::Conflict(stack.clone()));
@@ -69,7 +75,15 @@ pub fn plan(
     }
     let answer =
         Answer { plan: shown.report(), text: shown.to_string(), refusals, warnings, accepted, ..Answer::default() };
-    Ok(Decision { answer: Answer { allowances: plan.allowances, doubts: plan.doubts, dropped_hosts, ..answer }, apply })
+    let mut answer = Answer { allowances: plan.allowances, doubts: plan.doubts, ..answer };
+    conceal(&mut answer, &stored);
+    Ok(Decision { answer, apply })
+}
+
+fn file_values(wanted: &Wanted, history: &History) -> FileValues {
+    let (Some(now), Some(_)) = (wanted.sources.as_deref(), &wanted.checkout) else { return FileValues::default() };
+    let Some(last) = history.last_sources(now) else { return FileValues::default() };
+    FileValues { before: variables(last), after: variables(now) }
 }
 
 impl Request {
@@ -81,7 +95,7 @@ impl Request {
             how: self.how,
             dry_run: self.dry_run,
             stop_at_doubts: self.stop_at_doubts,
-            stop_at_dropped_hosts: self.stop_at_dropped_hosts,
+            earlier_values: self.earlier_values.as_ref(),
             accepted_losses: &self.accepted_losses,
             completed: self.completed.as_ref(),
             credentials: &self.credentials,

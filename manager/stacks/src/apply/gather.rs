@@ -11,7 +11,7 @@ use skep_proto::ControlError;
 use skep_proto::model::Dialect;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::image_transfer::ImageCopies;
-use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::plan::{Loss, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
 
 use super::admit::Admitted;
@@ -58,6 +58,10 @@ impl Stacks {
         let (mut request, mut remarks) = resolver.run(request, &revisions).await?;
         remarks.author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
 
+        remarks.notes.extend_from_slice(&admitted.values.notes);
+        remarks.warnings.extend_from_slice(&admitted.values.warnings);
+        remarks.losses.extend_from_slice(&admitted.values.losses);
+
         let missing_images = self.check_images(&request).await;
         request.dry_run |= !missing_images.is_empty();
 
@@ -76,7 +80,7 @@ impl Stacks {
         let bridges = self.resolve_networks(&mut request.wanted, &mut remarks).await?;
         remarks.misdirected = self.misdirected(&request).await;
 
-        let mut shortfall = Shortfall::new(&request, admitted.omissions.clone());
+        let mut shortfall = Shortfall::new(&request);
         shortfall.images = unpulled;
         shortfall.find_images(self.backend.as_ref(), &request, &self.documents.state()).await;
         Ok(Continue(Gathered { request, revisions, remarks, files, missing_images, shortfall, bridges, warnings }))
@@ -118,9 +122,10 @@ impl Stacks {
     }
 
     /// See [`Remarks::misdirected`].
-    async fn misdirected(&self, request: &Request) -> Vec<Refusal> {
+    async fn misdirected(&self, request: &Request) -> Vec<Loss> {
         let Some(surveys) = self.surveys.as_deref() else { return Vec::new() };
-        if request.how.force || !request.wanted.has(Dialect::Compose) {
+        // A restore replaces all tasks.
+        if request.is_restore() || !request.wanted.has(Dialect::Compose) {
             return Vec::new();
         }
         let state = self.documents.state();

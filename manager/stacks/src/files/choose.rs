@@ -34,8 +34,6 @@ pub struct Outcome {
     pub warnings: Vec<String>,
     pub refusal: Option<String>,
     pub loss: Option<String>,
-    /// Why the client's changes are not sent.
-    pub omission: Option<String>,
     /// To be recorded in its volumes: whether it is data.
     pub set_data: Option<bool>,
 }
@@ -50,7 +48,6 @@ impl Outcome {
             warnings: vec![],
             refusal: None,
             loss: None,
-            omission: None,
             set_data: None,
         }
     }
@@ -169,21 +166,20 @@ impl Chooser<'_> {
         let is_compared = !answers.is_empty() && answers.iter().all(Result::is_ok);
         let (found, unknown) = merge(answers);
         let is_forced = self.offers.send.contains(path);
-        let would_mix = found.conflicts.count > 0 || (found.modified.count > 0 && found.changes > 0);
+        let would_mix =
+            found.conflicts.count > 0 || (found.modified.count > 0 && found.changes > 0 && proposal.may_have_data());
         let mut outcome = Outcome::unchanged();
         if found.damaged.count > 0 {
             outcome.warnings.push(text::damaged(path));
         }
         if would_mix && !is_forced {
-            return Ok(match found.conflicts.count {
-                0 => Outcome { omission: Some(text::modified(path, &found.modified)), ..outcome },
-                _ => {
-                    // Clients print no warnings with a refusal.
-                    let mut reasons = outcome.warnings;
-                    reasons.push(text::conflict(path, &found.conflicts));
-                    Outcome { refusal: Some(reasons.join("; ")), ..Outcome::unchanged() }
-                }
+            // Clients print no warnings with a refusal.
+            let mut reasons = outcome.warnings;
+            reasons.push(match found.conflicts.count {
+                0 => text::modified(path, &found.modified),
+                _ => text::conflict(path, &found.conflicts),
             });
+            return Ok(Outcome { refusal: Some(reasons.join("; ")), ..Outcome::unchanged() });
         }
         let is_copy = tree.places.is_empty();
         let lost = match is_copy {

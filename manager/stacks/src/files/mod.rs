@@ -27,7 +27,7 @@ use skep_backend::image_transfer::Archive;
 use skep_manifest::reader::is_stack_name;
 use skep_operations::{Backend, BackendError};
 use skep_proto::model::sent_files::{Ask, SentFiles, is_image_of, repository};
-use skep_proto::model::stack::plan::{Loss, Refusal};
+use skep_proto::model::stack::plan::{Loss, LossKind, Refusal};
 
 use self::choose::{Chooser, Outcome, merge};
 use self::known::{Known, in_spec};
@@ -49,7 +49,6 @@ pub(crate) struct Attached {
     /// The paths whose needs come before any plan.
     undecided: BTreeSet<String>,
     pub losses: Vec<Loss>,
-    omissions: Vec<String>,
     notes: Vec<String>,
     warnings: Vec<String>,
     refusals: Vec<Refusal>,
@@ -69,7 +68,6 @@ impl Attached {
         answer.text.insert_str(summary, &self.notes.iter().map(|note| format!("files: {note}\n")).collect::<String>());
         answer.plan.notes.extend_from_slice(&self.notes);
         answer.warnings.extend_from_slice(&self.warnings);
-        answer.omissions.extend_from_slice(&self.omissions);
         answer.refusals.extend_from_slice(&self.refusals);
         if answer.refusals.is_empty() {
             answer.needs.clone_from(&self.needs);
@@ -142,13 +140,8 @@ async fn attach_with(
             if outcome.is_undecided {
                 attached.undecided.insert(path.clone());
             }
-            attached.warnings.extend(outcome.warnings.into_iter().chain(outcome.omission.clone()));
-            attached.omissions.extend(outcome.omission);
-            attached.losses.extend(outcome.loss.map(|text| Loss {
-                name: path.clone(),
-                text,
-                about: tree.service.clone(),
-            }));
+            attached.warnings.extend(outcome.warnings);
+            attached.losses.extend(outcome.loss.map(|text| Loss::new(LossKind::Data, path, &tree.service, text)));
             attached.refusals.extend(outcome.refusal.map(|message| Refusal { about: tree.service.clone(), message }));
             marks.extend(outcome.set_data.map(|is_data| Mark { path, tree, is_data }));
         }

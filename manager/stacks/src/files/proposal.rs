@@ -1,6 +1,6 @@
 //! The client's new files of one path, beside those that were sent last.
 
-use skep_proto::model::sent_files::compare::is_loss;
+use skep_proto::model::sent_files::compare::{is_loss, may_be_data};
 use skep_proto::model::sent_files::{Ask, Changes, Listing, Outline, Sample, Tracking, VolumeAnswer};
 
 use super::layout::Tree;
@@ -66,6 +66,11 @@ impl Proposal {
         }
         let changes = Changes { entries: self.new.clone(), ..Changes::default() };
         nodes.ask(tree, &Ask::CompareChanges { base: None, changes, keeps_untracked }).await
+    }
+
+    /// Whether any file that the client adds or removes [`may_be_data`].
+    pub fn may_have_data(&self) -> bool {
+        self.old.beside(&self.new).any(|pair| may_be_data(pair.old, pair.new))
     }
 
     /// What would be lost if the volume has `old`.

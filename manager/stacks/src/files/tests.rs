@@ -236,13 +236,12 @@ async fn a_conflict_stops_the_plan_before_any_upload_and_has_two_ways_out() {
 }
 
 #[tokio::test]
-async fn a_folder_that_containers_changed_gets_no_files_and_a_node_that_is_down_is_named() {
+async fn a_folder_that_containers_changed_gets_no_untracked_files_and_a_node_that_is_down_is_named() {
     let mut world = World::applied().await;
     world.client.insert("./app/data", vec!["a", "b", "c"]);
     world.volume = Ok(VolumeAnswer { changes: 1, modified: one("0"), ..VolumeAnswer::default() });
     let (held, changed) = world.apply(|_| {}).await;
-    assert_eq!(held.omissions, held.warnings);
-    assert_eq!((held.warnings, changed), (vec![text::modified("./app/data", &one("0"))], vec![]));
+    assert_eq!((&held.refusals[0].message, changed), (&text::modified("./app/data", &one("0")), vec![]));
 
     world.volume = Err("its node n2 is down".into());
     assert_eq!(world.apply(|_| {}).await.0.warnings, [text::not_compared("./app/data", "its node n2 is down")]);
@@ -319,7 +318,7 @@ async fn untracked_files_leave_a_writable_folder_only_with_consent_and_can_be_ke
     world.apply(|_| {}).await;
     world.client.extend([("./app", vec!["code", "a", "b"]), ("./conf", vec![])]);
     let (asked, changed) = world.apply(|_| {}).await;
-    let loss = Loss { name: "./app".into(), text: text::lost("./app", &one("3"), false), about: "app".into() };
+    let loss = Loss::new(LossKind::Data, "./app", "app", text::lost("./app", &one("3"), false));
     assert_eq!((asked.losses, changed), (vec![loss], vec![]));
 
     let decision = |world: &World| (world.files("app").parts[0].keeps_untracked, world.files("app").parts[0].discard);
@@ -340,7 +339,7 @@ async fn a_commit_keeps_ignored_files_or_asks_where_it_cannot() {
     world.apply(|_| {}).await;
     world.client.extend([("./app", vec!["code"]), ("./conf", vec!["on"])]);
     let (asked, _) = world.apply(|request| request.wanted.checkout.as_mut().unwrap().is_commit = true).await;
-    let loss = Loss { name: "./conf".into(), text: text::not_in_commit("./conf", &one("1")), about: "web".into() };
+    let loss = Loss::new(LossKind::Data, "./conf", "web", text::not_in_commit("./conf", &one("1")));
     assert_eq!((asked.losses, &*asked.notes[0]), (vec![loss], "./app: 1 file kept in the cluster (1); 0 B to send"));
 }
 

@@ -40,8 +40,8 @@ pub fn conflict(path: &str, conflicts: &Sample) -> String {
 
 pub fn modified(path: &str, modified: &Sample) -> String {
     format!(
-        "your changes in {path} are not sent: the path counts as data, since containers have changed {}; \
-         `--send-files {path}` sends them all the same, `--keep-data {path}` ends this warning",
+        "{path} may be data, because containers have changed {}, and you have added or removed files that git does not \
+         track: `--keep-data {path}` sends no more files there; `--send-files {path}` sends your changes",
         within(path, modified)
     )
 }

@@ -56,13 +56,7 @@ pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String
     }
     // These names have their versions, and must not stand for the content of the backup.
     for secret in present.values().flat_map(route::secrets).collect::<BTreeSet<_>>() {
-        let file = FileWanted {
-            kind: FileKind::Secret,
-            key: secret.to_owned(),
-            name: secret.to_owned(),
-            is_named: true,
-            has_content: false,
-        };
+        let file = FileWanted::existing(FileKind::Secret, secret);
         match point.wanted.files.iter_mut().find(|known| (known.kind, &known.name) == (file.kind, &file.name)) {
             Some(known) => *known = file,
             None => point.wanted.files.push(file),

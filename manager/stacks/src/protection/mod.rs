@@ -206,7 +206,7 @@ pub async fn cancel(control: &dyn Documents, stack: &str) -> Result<(), StackErr
 pub(crate) fn note(wanted: &Wanted, state: &View) -> Result<Option<String>, StackError> {
     let name = &wanted.name;
     let before = state.stack(&wanted.name)?;
-    let change = StackChange { storage: None, protection: wanted.directives.protection.clone() };
+    let change = StackChange { protection: wanted.directives.protection.clone(), ..StackChange::default() };
     let after = before.clone().with(change).protection;
     if after != before.protection {
         let is_on = after.is_some_and(|policy| policy.is_on);

@@ -6,11 +6,12 @@ use skep_core::view::View;
 use skep_proto::command_line::quote;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::plan::{Loss, LossKind};
 use skep_proto::model::stack::points::{Job, Restore, Stage};
 
 use super::point::{Part, Point};
 use super::{copy, failed, guards, placement, services};
-use crate::StackError;
+use crate::{Request, StackError};
 
 /// It has secrets, and so no `Debug`.
 pub struct Restoration {
@@ -50,6 +51,16 @@ impl Restoration {
             ));
         }
         Ok(Self { request: request.clone(), point, job, is_copy, notes })
+    }
+
+    /// The apply that brings the point's release back.
+    pub fn apply(&self) -> Request {
+        Request { is_copy: self.is_copy, ..self.point.request(&self.request.point) }
+    }
+
+    /// The user has agreed to replace the data, or with a copy the whole stack of that name.
+    pub fn accepts(&self, loss: &Loss) -> bool {
+        loss.kind == LossKind::Data || self.is_copy || self.request.accepted_losses.contains(&loss.name)
     }
 
     /// Whether the release is restored too, and not only some storage.
@@ -141,6 +152,15 @@ fn returning_settings(present: &Stack, saved: &Stack, is_copy: bool) -> Vec<Stri
     let named = [("rights", rights), ("variables", variables)].into_iter().filter(|(_, names)| !names.is_empty());
     let mut notes: Vec<_> =
         named.map(|(what, names)| format!("the backup's {what} are restored: {}", names.join(", "))).collect();
+    let is_newer = |name: &&String| present.variables.get(*name).is_some_and(|own| saved.variables[*name] != *own);
+    let newer: Vec<_> = saved.variables.keys().filter(is_newer).cloned().collect();
+    if !newer.is_empty() {
+        notes.push(format!(
+            "the services get today's value of {}, and not the backup's: a restored database may still have the earlier \
+             password",
+            skep_proto::text::listed(&newer, "and")
+        ));
+    }
     // A copy is never protected, whatever the backup has.
     if !is_copy && restored.protection != present.protection {
         notes.push(format!(

@@ -113,7 +113,7 @@ fn a_closed_path_returns_only_with_a_guard() {
 #[test]
 fn a_limited_client_can_turn_protection_on_but_not_change_it() {
     let mut cluster = Cluster::new();
-    let change = StackChange { protection: Some(Policy::default()), storage: None };
+    let change = StackChange { protection: Some(Policy::default()), ..StackChange::default() };
     assert_eq!(super::check_limited(&cluster.state(), "demo", &change, false), Ok(()));
     cluster.apply(&format!("{SHOP}x-protect: true"));
     assert_eq!(

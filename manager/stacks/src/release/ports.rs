@@ -9,8 +9,9 @@ use skep_core::view::View;
 use skep_operations::Surveys;
 use skep_operations::listeners::{answered, dead_routes, listening};
 use skep_proto::model::awaited_ports::{AwaitedPorts, Page};
+use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::plan::{Loss, LossKind};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Service, ServiceSpec, TaskState};
 
@@ -61,8 +62,10 @@ pub async fn record(surveys: &dyn Surveys, state: &View, takeover: &Takeover, ch
             port.protocol == Protocol::Tcp && port.published.is_some_and(|own| of_compose.contains(&own))
         };
         ports.extend(spec.ports().filter(accepted).map(|port| port.target));
-        // With Swarm's life cycle, the services that listen in its namespace start only once it is ready.
-        if !spec.task.restarts_in_place && owners.contains(spec.annotations.name.as_str()) {
+        // The services that listen in its namespace may start only once it is ready. With Swarm's life cycle all do.
+        let name = spec.annotations.name.as_str();
+        let is_awaited = || services.iter().any(|other| waits_in_network_of(&other.spec, name));
+        if owners.contains(name) && (!spec.task.restarts_in_place || is_awaited()) {
             ports.clear();
         }
         if let Some(owner) = owner(spec)
@@ -75,6 +78,11 @@ pub async fn record(surveys: &dyn Surveys, state: &View, takeover: &Takeover, ch
             update.awaited_ports = ports.into_iter().collect();
         }
     }
+}
+
+fn waits_in_network_of(spec: &ServiceSpec, owner: &str) -> bool {
+    let is_for_health = |one: &Dependency| one.service == owner && one.condition == Condition::Healthy;
+    spec.task.shared_network() == Some(owner) && spec.dependencies().iter().any(is_for_health)
 }
 
 /// Adds to the specs of `changes` the pages that their services answer now.
@@ -96,8 +104,8 @@ pub async fn record_pages(surveys: &dyn Surveys, state: &View, changes: &mut [Ap
 }
 
 /// The routes and published ports that work, and would lead to a port on which the present tasks do not listen. Each is a
-/// refusal if the plan keeps those tasks.
-pub async fn misdirected(surveys: &dyn Surveys, state: &View, wanted: &Wanted) -> Vec<Refusal> {
+/// loss if the plan keeps those tasks.
+pub async fn misdirected(surveys: &dyn Surveys, state: &View, wanted: &Wanted) -> Vec<Loss> {
     let all = wanted.services.iter().filter_map(|(name, spec)| Some((state.service_named(name)?, spec)));
     let moved: Vec<_> = all
         .filter(|(old, new)| {
@@ -107,24 +115,23 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &View, wanted: &Wanted) -
         .collect();
     let before: Vec<_> = moved.iter().map(|(old, _)| old.id).collect();
     let open = listening(surveys, state, before).await;
-    let refusal = |(old, new): (Arc<Service>, &ServiceSpec)| {
+    let loss = |(old, new): (Arc<Service>, &ServiceSpec)| {
         let name = &new.annotations.name;
         let open = open.get(&old.id)?;
         let routed = rerouted(&old.spec, new).into_iter().filter(|port| open.contains(&port.from)).map(|port| port.to);
         let port = awaited(&old.spec, new, Some(open)).into_iter().chain(routed).find(|port| !open.contains(port))?;
         let numbers: Vec<_> = open.iter().map(u16::to_string).collect();
         let message = format!(
-            "{name} does not listen on port {port}{}, so a route or published port would stop working: correct it, or add \
-             --force",
+            "{name} does not listen on port {port}{}, so a route or published port would stop working",
             if open.is_empty() {
                 String::new()
             } else {
                 format!(" but on {}", skep_proto::text::listed(&numbers, "and"))
             }
         );
-        Some(Refusal { about: name.clone(), message })
+        Some(Loss::new(LossKind::Service, name, name, message))
     };
-    moved.into_iter().filter_map(refusal).collect()
+    moved.into_iter().filter_map(loss).collect()
 }
 
 /// Notes the routes that lead to a closed port. A release succeeds with one if it keeps the tasks, or they are healthy.

@@ -80,25 +80,19 @@ fn identity(key: &SealingKey, stack: &str) -> age::Key {
     age::derive(key.key.0.as_bytes(), stack.as_bytes(), b"skep stack")
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Opened {
-    pub refusals: Vec<Refusal>,
-    pub omissions: Vec<String>,
-}
-
-/// Replaces the encrypted secrets of a request by their content.
-pub(crate) fn open(request: &mut Request, state: &View) -> Opened {
+/// Replaces the encrypted secrets of a request by their content. Returns refusals for those that stay encrypted.
+pub(crate) fn open(request: &mut Request, state: &View) -> Vec<Refusal> {
     let stack = &key_owner(state, &request.wanted.name);
     let key = state.document(&Kind::SealingKey.path("", KEY)).map(|stored| stored.read::<SealingKey>());
-    let mut opened = Opened::default();
+    let mut refusals = Vec::new();
     let files = request.wanted.files.iter().zip(&mut request.contents);
     for (file, content) in files.filter_map(|(file, content)| Some((file, &mut content.as_mut()?.data.0))) {
         if !age::is_age(content) {
             let is_own =
                 |inner: Encrypted| matches!(&key, Some(Ok(key)) if inner.decrypt(&identity(key, stack)).is_ok());
             if file.kind == FileKind::Secret && age::embedded(content).is_some_and(is_own) {
-                let name = &file.key;
-                opened.omissions.push(format!("the secret {name} stays encrypted: remove the text around its markers"));
+                let message = format!("the secret {} stays encrypted: remove the text around its markers", file.key);
+                refusals.push(Refusal { about: file.name.clone(), message });
             }
             continue;
         }
@@ -123,18 +117,14 @@ pub(crate) fn open(request: &mut Request, state: &View) -> Opened {
                 (_, Some(other)) if other != *stack => format!("it is for the stack {other}"),
                 (_, Some(_)) => "it is for another cluster, or its header is damaged".to_owned(),
                 (_, None) => {
-                    let name = &file.key;
-                    opened.omissions.push(format!(
-                        "the secret {name} is encrypted for another key, and stays encrypted: use `skep secret encrypt \
-                         --stack {stack}`, or declare it as a config if the container opens it"
-                    ));
-                    continue;
+                    "it is for another key, and would stay encrypted; declare it as a config if the container opens it"
+                        .to_owned()
                 }
             },
         };
         let message =
             format!("the encrypted file of {} is not opened: {why} (`skep secret encrypt --stack {stack}`)", file.key);
-        opened.refusals.push(Refusal { about: file.name.clone(), message });
+        refusals.push(Refusal { about: file.name.clone(), message });
     }
-    opened
+    refusals
 }

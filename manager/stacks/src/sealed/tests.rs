@@ -120,8 +120,7 @@ fn opened(stack: &str, kind: FileKind, content: &str) -> String {
     let content = FileContent { labels: [].into(), template_driver: None, data: Base64(content.into()) };
     let wanted = Wanted { name: stack.into(), files: vec![file], ..Wanted::default() };
     let mut request = Request { wanted, contents: vec![Some(content)], ..Request::default() };
-    let Opened { refusals, omissions } = open(&mut request, &state);
-    let mut messages = refusals.into_iter().map(|refusal| refusal.message).chain(omissions);
+    let mut messages = open(&mut request, &state).into_iter().map(|refusal| refusal.message);
     messages.next().unwrap_or_else(|| String::from_utf8(request.contents.remove(0).unwrap().data.0).unwrap())
 }
 
@@ -140,7 +139,7 @@ fn only_its_cluster_opens_a_secret_and_only_for_its_stack() {
         ("shop", FileKind::Secret, format!("Note\n{}", of("this")), "remove the text around"),
         ("shop", FileKind::Config, of("this"), "declare it as a secret"),
         ("shop", FileKind::Secret, of("this").replacen('\n', "\nA", 2), "it is damaged"),
-        ("shop", FileKind::Secret, include_str!("testdata/by-age.txt").into(), "stays encrypted"),
+        ("shop", FileKind::Secret, include_str!("testdata/by-age.txt").into(), "would stay encrypted"),
     ] {
         let message = opened(stack, kind, &file);
         assert!(message.contains(reason), "{message}");

@@ -38,12 +38,9 @@ impl Vault {
         })
     }
 
-    /// The text with `${NAME}` in place of each variable's value. A very short value would match by chance.
+    /// The text with `${NAME}` in place of each variable's value.
     pub fn concealed(&self, text: &str) -> String {
-        let mut variables: Vec<_> = self.variables.iter().filter(|(_, value)| value.len() >= 4).collect();
-        // One value may be a part of another.
-        variables.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
-        variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(*value, &format!("${{{name}}}")))
+        skep_proto::model::stack::variables::concealed(text, &self.variables)
     }
 
     /// Reads a file of variables, which may be encrypted. `FILE.age` stands in for a missing `FILE`.

@@ -15,7 +15,7 @@ use skep_core::apply::{Facts, History, Remarks, Resolved};
 use skep_core::view::View;
 use skep_io::thread::Workers;
 use skep_operations::Surveys;
-use skep_proto::model::stack::plan::{Loss, Prune};
+use skep_proto::model::stack::plan::{Loss, LossKind, Prune};
 use skep_proto::model::stack::wanted::checkout::FileIdentity;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{NodeId, NodeState};
@@ -97,14 +97,13 @@ impl Resolver<'_> {
         if !remarks.takeover.0.is_empty() {
             let is_built =
                 |name: &&String| request.wanted.services[*name].task.images().any(|image| request.is_unbuilt(image));
-            remarks.losses.extend(unread.iter().filter(|name| !is_built(name)).map(|name| Loss {
-                name: name.clone(),
-                about: name.clone(),
-                text: format!(
+            for name in unread.iter().filter(|name| !is_built(name)) {
+                let text = format!(
                     "the image of {name} cannot be found, so it may not start, or start without its data, once Compose's \
                      containers are stopped: build or pull it, or add --with-registry-auth"
-                ),
-            }));
+                );
+                remarks.losses.push(Loss::new(LossKind::Data, name, name, text));
+            }
         }
         if self.surveys.is_some() && !unread.is_empty() && !request.dry_run {
             remarks.warnings.push(format!(

@@ -8,7 +8,7 @@ use skep_core::view::View;
 use skep_operations::Surveys;
 use skep_proto::command_line::quote;
 use skep_proto::digest::Digest;
-use skep_proto::model::stack::plan::Loss;
+use skep_proto::model::stack::plan::{Loss, LossKind};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::text::listed;
@@ -76,5 +76,5 @@ fn loss(own: &NodePath, edits: &[&Edit], survey: &Survey, node: &str) -> Option<
          it reads its files only once{local}",
         listed(&files, "and")
     );
-    Some(Loss { name: path.clone(), text, about: service.clone() })
+    Some(Loss::new(LossKind::Data, path, service, text))
 }

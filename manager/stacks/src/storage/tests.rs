@@ -434,8 +434,8 @@ fn a_return_to_storage_that_was_replaced_is_a_loss() {
     }
     site.apply(&second, "a: , b: ").unwrap();
     let revisions = site.cluster.history().revisions;
-    site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
-    assert_eq!(site.notes, ["service demo_db: /db returns to a, without what was written to b"]);
+    let loss = site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap_err();
+    assert!(loss.starts_with("demo_db would run without the data in b"), "{loss}");
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn perform(cluster: &mut Cluster, work: &Work) {
             let mut stored = Stack { name: stack.into(), ..cluster.state().stack(stack).unwrap() };
             stored.variables.insert("STORED".into(), Confidential(format!("stored-of-{stack}.{number}")));
             cluster.put(&Stack::path(stack), stored.content());
-            crate::amendment::of(&cluster.state(), stack).unwrap().request
+            crate::values::amendment::of(&cluster.state(), stack).unwrap().request
         }
         Work::RollBack => {
             Revision::previous(&history).zip(history.last()).map(|(to, last)| Request::of_rollback(to, last))

@@ -20,27 +20,6 @@ fn a_service_is_written_after_those_that_it_depends_on() {
 }
 
 #[test]
-fn a_rollback_names_older_secrets_and_can_keep_those_of_today() {
-    let file = |release: u32, key: &str| {
-        format!("services: {{app: {{image: 'x:{release}', secrets: [key]}}}}\nsecrets: {{key: {{environment: {key}}}}}")
-    };
-    let mut cluster = Cluster::new();
-    cluster.apply(&file(1, "KEY"));
-    let mut request = cluster.request(&file(2, "KEY"));
-    request.contents[0].as_mut().unwrap().data.0 = b"rotated".to_vec();
-    cluster.run(request);
-    let note = "gets an older secret again (demo_key in place of demo_key-2); --keep-secrets keeps the current secrets";
-    assert!(cluster.under_new_leader().roll_back(None).text.contains(note));
-
-    let revisions = cluster.history().revisions;
-    let kept = revisions[0].with_secrets_of(std::slice::from_ref(&cluster.service("demo_app").spec));
-    assert!(!cluster.run(Request::of_rollback(&kept, &revisions[1])).text.contains("older secret"));
-    let app = cluster.service("demo_app");
-    let container = &app.spec.task.containers[0];
-    assert_eq!((container.image.as_str(), container.secrets[0].name.as_str()), ("x:1", "demo_key-2"));
-}
-
-#[test]
 fn a_revision_has_the_digest_that_its_tag_stood_for() {
     let mut cluster = Cluster::new();
     let pinned = format!("x:latest@sha256:{}", "a".repeat(64));

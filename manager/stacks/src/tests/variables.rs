@@ -59,7 +59,10 @@ fn a_clone_without_its_variables_needs_consent_once_also_after_an_earlier_releas
         assert_eq!(apply(&mut cluster, service, None), ["V"], "{keys} {is_recorded}");
         cluster.run(Request { accepted_losses: ["V".into()].into(), ..request(&cluster, service, None) });
         assert!(apply(&mut cluster, service, None).is_empty(), "{keys}");
-        assert!(cluster.roll_back(Some(1)).accepted.is_some());
+        let revisions = cluster.history().revisions;
+        let rollback = Request::of_rollback(&revisions[0], revisions.last().unwrap());
+        // The variable may be a port, which opens again.
+        assert!(cluster.run(Request { accepted_losses: ["7000".into()].into(), ..rollback }).accepted.is_some());
         assert_eq!(apply(&mut cluster, service, None), ["V"], "{keys} {is_recorded}");
     }
 }

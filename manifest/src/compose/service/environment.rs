@@ -46,7 +46,12 @@ pub fn lines(
     for (name, _) in variables.iter().filter(|(name, value)| value.is_empty() && !locations.contains_key(*name)) {
         problems.references_at(of_files).empty_in_files.insert(name.clone());
     }
+    let with_braces: Vec<_> = names.scope.options.stored.values().filter(|value| task::is_template(value)).collect();
     let line = |(name, value): (String, String)| {
+        // A stored value is literal.
+        if with_braces.iter().any(|stored| value.contains(*stored)) {
+            return as_text(&format!("{name}={value}"));
+        }
         let location = locations.get(&name).copied().unwrap_or(of_files);
         braces(format!("{name}={value}"), location, problems)
     };
@@ -70,6 +75,10 @@ fn braces(line: String, location: SourceLocation, problems: &mut Problems) -> St
         let text = format!("the braces of {name} are text: placeholders name .Service, .Node or .Task");
         problems.warn(location, text);
     }
+    as_text(&line)
+}
+
+fn as_text(line: &str) -> String {
     line.replace("{{", "{{\"{{\"}}")
 }
 

@@ -106,10 +106,23 @@ pub fn forget_untracked(sent: &mut Listing, new: &Listing) -> bool {
     sent.0.len() < count
 }
 
-/// Whether the client's changes would be mixed with those of containers. Two versions of a database must not be.
+/// Whether the client adds or removes a file that git does not track. A program that runs on the client does that to
+/// its data, as with the journal of a database.
+pub fn may_be_data(sent: Option<&Entry>, new: Option<&Entry>) -> bool {
+    match (sent, new) {
+        (Some(entry), None) | (None, Some(entry)) => {
+            entry.tracking != Tracking::Tracked && entry.content != Content::Directory
+        }
+        (Some(_), Some(_)) | (None, None) => false,
+    }
+}
+
+/// Whether two versions of the same data would be mixed. An edit of one file may stand beside another file that
+/// containers have rewritten.
 pub fn would_mix(differences: &[Difference<'_>]) -> bool {
     let has = |verdict| differences.iter().any(|difference| difference.verdict == verdict);
-    has(Verdict::Conflict) || (has(Verdict::Send) && has(Verdict::Modified))
+    let sends_data = differences.iter().any(|one| one.verdict == Verdict::Send && may_be_data(one.sent, one.new));
+    has(Verdict::Conflict) || (sends_data && has(Verdict::Modified))
 }
 
 #[cfg(test)]
@@ -180,7 +193,7 @@ mod tests {
             uid: 0,
             gid: 0,
             mtime: 0,
-            tracking: Tracking::Tracked,
+            tracking: Tracking::Untracked,
         };
         Listing(tree.iter().map(|(name, byte)| (vec![*name], entry(*byte))).collect())
     }
@@ -211,10 +224,16 @@ mod tests {
         }
 
         #[test]
-        fn without_a_mix_all_sent_files_are_of_one_side(sent in tree(), new in tree(), volume in tree()) {
+        fn without_a_mix_no_file_comes_or_goes_beside_a_rewritten_one(sent in tree(), new in tree(), volume in tree()) {
             let (after, is_mixed) = send(&sent, &new, &volume);
             let is_the_clients = sent.keys().chain(new.keys()).all(|name| after.get(name) == new.get(name));
-            prop_assert!(is_mixed || is_the_clients || after == volume);
+            prop_assert!(is_mixed || is_the_clients || after.keys().eq(volume.keys()));
+        }
+
+        #[test]
+        fn an_edit_is_no_mix_with_another_rewritten_file(edited in 1..3u8, rewritten in 1..3u8) {
+            let tree = |first, second| Tree::from([(0, first), (1, second)]);
+            prop_assert_eq!(send(&tree(0, 0), &tree(edited, 0), &tree(0, rewritten)), (tree(edited, rewritten), false));
         }
 
         #[test]

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::policy::Policy;
 use self::rights::{PROXY_LABELS, Right, RightKind, Rights};
 use self::storage::StackStorage;
-use self::variables::Variables;
+use self::variables::{VariableChanges, Variables};
 use super::document::{Kind, Stored};
 
 /// The name of the document in the stack's namespace.
@@ -58,6 +58,8 @@ pub struct StackChange {
     pub storage: Option<StackStorage>,
     #[serde(skip_serializing_if = "is_default")]
     pub protection: Option<Policy>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub variables: VariableChanges,
 }
 
 impl Stored for Stack {
@@ -87,8 +89,10 @@ impl Stack {
     #[must_use]
     pub fn restored_from(mut self, saved: &Self) -> Self {
         if self.variables.is_empty() && self.rights.is_empty() {
-            self.variables = saved.variables.clone();
             self.rights = &saved.rights - &self.revoked;
+        }
+        for (name, value) in &saved.variables {
+            self.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
         self.has_foreign_images |= saved.has_foreign_images;
         if self.protection.is_none() {
@@ -106,6 +110,12 @@ impl Stack {
         if change.protection.is_some() && change.protection != self.protection_in_file {
             self.protection = change.protection.clone();
             self.protection_in_file = change.protection;
+        }
+        for (name, value) in change.variables {
+            match value {
+                Some(value) => self.variables.insert(name, value),
+                None => self.variables.remove(&name),
+            };
         }
         self
     }

@@ -130,6 +130,9 @@ pub struct Restore {
     pub paths: BTreeSet<String>,
     /// The operator has made sure that lost nodes with the stack's data do not run.
     pub node_is_off: bool,
+    /// The names of the losses that the user accepts, besides that of the present data.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_losses: BTreeSet<String>,
     /// Set if `point` is the name of snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,

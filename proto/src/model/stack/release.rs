@@ -39,6 +39,9 @@ pub struct Release {
     pub supersedes: BTreeMap<u64, bool>,
     /// The earlier specs are stored with it, and return if it fails.
     pub can_undo: bool,
+    /// It has changed only variables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_amendment: bool,
     /// The steps that are left of an apply that needs several transactions.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub pending: usize,
@@ -143,6 +146,9 @@ pub struct Undo {
     /// The addresses of the guarded routes of `removed` that no service gets back.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub closed: BTreeSet<String>,
+    /// The stored variables that have their earlier values again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub variables: BTreeSet<String>,
     /// When the leader began to write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub began: Option<Timestamp>,
@@ -274,6 +280,7 @@ impl Undo {
         let parts = [
             ("back at the earlier version", &self.restored),
             ("removed again", &self.removed),
+            ("stored variables that are as before", &self.variables),
             ("guarded paths stay closed until a service has them again, or you run `skep route rm`", &self.closed),
             ("left at the new version", &started),
             ("still waiting to start the new version", &self.unstarted),

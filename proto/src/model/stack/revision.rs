@@ -79,23 +79,24 @@ impl Revision {
         }
         wanted
     }
+}
 
-    /// The revision with the secrets that the stack's services have now. `present` are their specs.
-    #[must_use]
-    pub fn with_secrets_of(&self, present: &[ServiceSpec]) -> Self {
-        let mut revision = self.clone();
-        let of_service =
-            |spec: &ServiceSpec| Some(newer_secrets(self.wanted.services.get(&spec.annotations.name)?, spec));
-        // Also for services that the rollback creates again.
-        let all: BTreeMap<_, _> = present.iter().filter_map(of_service).flatten().collect();
-        for (name, spec) in &mut revision.wanted.services {
-            let own = present.iter().find(|spec| spec.annotations.name == *name).and_then(of_service);
-            spec.rename_files(|kind, old| match kind {
-                FileKind::Secret => own.as_ref().unwrap_or(&all).get(old).cloned(),
-                FileKind::Config => None,
-            });
+/// Gives the services of `wanted` the secrets that the stack's services have now. `present` are their specs.
+pub fn keep_secrets(wanted: &mut Wanted, present: &[ServiceSpec]) {
+    let mut by_service = BTreeMap::new();
+    for spec in present {
+        if let Some(old) = wanted.services.get(&spec.annotations.name) {
+            by_service.insert(&spec.annotations.name, newer_secrets(old, spec));
         }
-        revision
+    }
+    // For the services that are created again.
+    let all: BTreeMap<_, _> = by_service.values().cloned().flatten().collect();
+    for (name, spec) in &mut wanted.services {
+        let newer = by_service.get(name).unwrap_or(&all);
+        spec.rename_files(|kind, old| match kind {
+            FileKind::Secret => newer.get(old).cloned(),
+            FileKind::Config => None,
+        });
     }
 }
 

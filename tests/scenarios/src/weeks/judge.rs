@@ -4,10 +4,12 @@
 //!    file is consent to what it says, except to a loss of data. A rollback or another checkout is no such edit.
 //! 2. What runs is what the store says. After exit code 0 of an apply it is also what the files say, and a site that
 //!    runs can reach its database.
-//! 3. A refusal is needed: with the consent that it asks for, some harm happens.
+//! 3. A refusal is needed: with the consent that it asks for, each harm that it names happens.
 
 use super::observation::{Access, Observation};
-use super::project::{DATABASE_HOST, Project, SHELL_SECRET, STORED_KEY, UNTRACKED_VALUES};
+use super::project::{
+    DATABASE_HOST, FURTHER_VALUES, PUBLISHED_PORT, Project, SHELL_SECRET, STORED_KEY, UNTRACKED_VALUES, VOLUMES,
+};
 use super::week::Action;
 
 /// One action with its surroundings.
@@ -21,8 +23,11 @@ pub struct Case<'a> {
     pub last_row: Option<&'a str>,
     /// The exit code was 0.
     pub has_succeeded: bool,
-    /// The command was refused, and then repeated with the consent that the refusal asked for.
-    pub has_consent: bool,
+    pub is_refused: bool,
+    /// The names in a refusal, if the command was then repeated with consent to them.
+    pub accepted: &'a [String],
+    /// The site ran when the last backup was made.
+    pub has_sound_backup: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,24 +39,47 @@ pub struct Fault {
 
 impl Case<'_> {
     pub fn fault(&self) -> Option<Fault> {
-        let harm =
-            self.lost_data().or_else(|| self.lost_value()).or_else(|| self.exposure()).or_else(|| self.lost_host());
-        match harm {
-            Some(harm) if !self.has_consent => return Some(harm),
-            None if self.has_consent && self.has_succeeded => {
-                return fault("is refused without need", "with the consent, nothing is lost".to_owned());
-            }
-            Some(_) | None => {}
-        }
-        self.outdated_key().or_else(|| self.dead_name()).or_else(|| self.difference_from_files())
+        let harm = if self.accepts_data_loss() { None } else { self.lost_data() };
+        harm.or_else(|| self.lost_value())
+            .or_else(|| self.exposure())
+            .or_else(|| self.lost_host())
+            .or_else(|| self.needless_refusal())
+            .or_else(|| self.outdated_key())
+            .or_else(|| self.dead_name())
+            .or_else(|| self.difference_from_files())
     }
 
     /// Whether the action gives up the rows that the database has.
     pub fn ends_data(&self) -> bool {
         match self.action {
             Action::Restore | Action::Down { volumes: true } => self.has_succeeded,
-            _ => self.has_consent && self.lost_data().is_some(),
+            _ => self.accepts_data_loss() && self.lost_data().is_some(),
         }
+    }
+
+    fn accepts(&self, name: &str) -> bool {
+        self.accepted.iter().any(|own| own == name)
+    }
+
+    fn accepts_data_loss(&self) -> bool {
+        VOLUMES.iter().any(|volume| self.accepts(volume))
+    }
+
+    /// Harm can only be seen if the site ran before, and the command has succeeded.
+    fn needless_refusal(&self) -> Option<Fault> {
+        let before = self.before.containers.get("web")?;
+        let after = self.after.containers.get("web")?;
+        let has_changed = |name: &str| before.variables.get(name) != after.variables.get(name);
+        let has_happened = |name: &str| match name {
+            "files" => FURTHER_VALUES.into_iter().any(has_changed) || self.before.published != self.after.published,
+            PUBLISHED_PORT => !self.after.published.is_empty(),
+            _ if VOLUMES.contains(&name) => self.last_row.is_none() || self.lost_data().is_some(),
+            _ if name.ends_with("/admin") => self.after.routes.get(name) == Some(&Access::Open),
+            _ if name.ends_with(".test") => !self.after.routes.keys().any(|route| route.starts_with(name)),
+            _ => has_changed(name),
+        };
+        let name = self.accepted.iter().find(|name| self.has_succeeded && !has_happened(name))?;
+        fault("is refused without need", format!("with the consent, nothing happens to {name}"))
     }
 
     fn lost_data(&self) -> Option<Fault> {
@@ -70,6 +98,10 @@ impl Case<'_> {
         let after = &self.after.containers.get("web")?.variables;
         for name in UNTRACKED_VALUES {
             let Some(old) = before.get(name) else { continue };
+            // A return to an earlier release is for its settings, but not for its credentials.
+            if self.accepts(name) || (name == "DEBUG" && matches!(self.action, Action::RollBack | Action::Restore)) {
+                continue;
+            }
             match after.get(name) {
                 // The usual shell says so.
                 Some(new) if new == old || new == SHELL_SECRET => {}
@@ -81,25 +113,37 @@ impl Case<'_> {
     }
 
     fn exposure(&self) -> Option<Fault> {
-        let is_asked = self.is_applied() && !self.project.has_guard;
+        let is_asked =
+            (self.is_edit() && !self.project.has_guard) || self.accepted.iter().any(|name| name.ends_with("/admin"));
         if self.before.has_admin(Access::Guarded) && self.after.has_admin(Access::Open) && !is_asked {
             return fault("removes a guard", "everybody reaches /admin".to_owned());
         }
         // No file of production publishes a port. The first apply of a stack has no habits to compare with.
         let is_opened = self.before.published.is_empty() && !self.before.containers.is_empty();
         match self.after.published.first() {
-            Some(service) if is_opened => fault("opens a port", format!("{service} is published")),
+            Some(service) if is_opened && !self.accepts(PUBLISHED_PORT) => {
+                fault("opens a port", format!("{service} is published"))
+            }
             Some(_) | None => None,
         }
     }
 
     fn lost_host(&self) -> Option<Fault> {
-        if self.is_applied() || matches!(self.action, Action::Down { .. }) {
+        let restores_outage = *self.action == Action::Restore && !self.has_sound_backup;
+        if restores_outage || matches!(self.action, Action::Down { .. }) {
             return None;
         }
         let is_served = |access: &Access| *access != Access::Closed;
+        // An edit may move a route to the file's host. So may a command whose user accepts the loss of the old one.
+        let has_moved = |route: &str| {
+            let (host, path) = route.split_at(route.find('/').unwrap_or(route.len()));
+            let may_move = self.is_edit() || self.accepts(host);
+            let is_new_place = |other: &str| other.strip_suffix(path).is_some_and(|host| !host.contains('/'));
+            may_move && self.after.routes.iter().any(|(other, access)| is_new_place(other) && is_served(access))
+        };
         let mut served = self.before.routes.iter().filter(|(_, access)| is_served(access));
-        let (route, _) = served.find(|(route, _)| !self.after.routes.get(*route).is_some_and(is_served))?;
+        let (route, _) =
+            served.find(|(route, _)| !self.after.routes.get(*route).is_some_and(is_served) && !has_moved(route))?;
         fault("stops serving a host", format!("{route} no longer answers"))
     }
 
@@ -149,6 +193,11 @@ impl Case<'_> {
         ];
         let (what, _) = differences.into_iter().find(|(_, is_right)| !is_right)?;
         fault("does not run what the files say", format!("{what} differs"))
+    }
+
+    /// The cluster has taken the edits of the main file, even if their release has failed.
+    fn is_edit(&self) -> bool {
+        matches!(self.action, Action::Apply(_)) && !self.is_refused
     }
 
     fn is_applied(&self) -> bool {

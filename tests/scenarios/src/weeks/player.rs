@@ -43,30 +43,41 @@ impl Player<'_> {
         self.line("$ skep backup-target add offsite").await?;
         let mut before = Observation::default();
         let mut last_row = None;
+        let mut has_sound_backup = false;
         for (number, action) in week.actions.iter().enumerate() {
-            let mut has_consent = false;
+            let mut accepted = Vec::new();
             let mut output = Output::new();
             if let Some(command) = self.prepare(action, number).await? {
                 output = self.line(format!("$ {command}")).await?;
-                let consent = consent(&output);
-                if week.consents && !consent.is_empty() && matches!(action, Action::Apply(_) | Action::RollBack) {
-                    has_consent = true;
-                    output = self.line(format!("$ {command}{consent}")).await?;
+                if week.consents && !losses(&output).is_empty() {
+                    accepted = losses(&output);
+                    let flags = accepted.join(&format!(" {CONSENT}"));
+                    output = self.line(format!("$ {command} {CONSENT}{flags}")).await?;
                 }
             }
             self.line(SETTLE).await?;
             let after = Observation::of(self.shell).await?;
             let has_succeeded = !output.iter().any(|line| FAILURES.iter().any(|start| line.starts_with(start)));
-            let project = &self.project;
-            let row = last_row.as_deref();
-            let case =
-                Case { action, project, before: &before, after: &after, last_row: row, has_succeeded, has_consent };
+            let case = Case {
+                action,
+                project: &self.project,
+                before: &before,
+                after: &after,
+                last_row: last_row.as_deref(),
+                has_succeeded,
+                is_refused: output.iter().any(|line| line.starts_with("refused:")),
+                accepted: &accepted,
+                has_sound_backup,
+            };
             if let Some(fault) = case.fault() {
                 let kind = format!("{} {}", action.name(), fault.rule);
                 return Ok(Some(Failure { kind, detail: fault.detail, action: number, script: Script(self.played) }));
             }
             if case.ends_data() {
                 last_row = None;
+            }
+            if *action == Action::BackUp && has_succeeded {
+                has_sound_backup = after.containers.contains_key("web");
             }
             if let Some((database, _)) = after.database() {
                 let row = format!("row-{number}");
@@ -144,14 +155,8 @@ impl Player<'_> {
     }
 }
 
-/// The flags that the refusals in an output ask for, each after a space.
-fn consent(output: &Output) -> String {
-    let mut flags = String::new();
-    for refusal in output.iter().filter(|line| line.starts_with("refused:")) {
-        for rest in refusal.split(CONSENT).skip(1) {
-            let name = rest.split(['`', ' ']).next().unwrap_or_default();
-            flags.extend([" ", CONSENT, name]);
-        }
-    }
-    flags
+/// The names of the losses that an output asks consent for.
+fn losses(output: &Output) -> Vec<String> {
+    let offers = output.iter().flat_map(|line| line.split(CONSENT).skip(1));
+    offers.filter_map(|rest| rest.split(['`', ' ']).next()).map(str::to_owned).collect()
 }

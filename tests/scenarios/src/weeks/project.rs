@@ -8,6 +8,11 @@ use super::week::{Apply, Edit, Habits, OwnOverride, Way};
 pub const STORED_KEY: &str = "API_KEY";
 /// The variables whose values are in no tracked file, and which no action changes.
 pub const UNTRACKED_VALUES: [&str; 3] = ["PASSWORD", "SECRET", "DEBUG"];
+/// The variables that only the files beside the main one set.
+pub const FURTHER_VALUES: [&str; 3] = ["PASSWORD", "VERBOSE", "MODE"];
+/// The port that the override for development publishes.
+pub const PUBLISHED_PORT: &str = "5432";
+pub const VOLUMES: [&str; 2] = ["data", "pgdata"];
 /// What the usual shell has in `SECRET`.
 pub const SHELL_SECRET: &str = "the-real-key";
 /// The variable of the site that names its database.
@@ -46,7 +51,7 @@ impl Project {
         match edit {
             Edit::NewVersion => self.version += 1,
             Edit::RenameDatabase => self.database = other(self.database, ["db", "pg"]),
-            Edit::RenameVolume => self.volume = other(self.volume, ["data", "pgdata"]),
+            Edit::RenameVolume => self.volume = other(self.volume, VOLUMES),
             Edit::RenameFile => self.main_file = other(self.main_file, ["compose.yml", "docker-compose.yml"]),
             Edit::ChangeHost => self.host = other(self.host, ["shop.test", "store.test"]),
             Edit::ToggleGuard => self.has_guard = !self.has_guard,
@@ -74,7 +79,7 @@ impl Project {
             add("production.yml", "services: {web: {environment: {MODE: production}}}");
         }
         if !matches!(apply.way, Way::OtherCheckout | Way::Commit) {
-            let published = format!("services: {{{}: {{ports: ['5432:80']}}}}", self.database);
+            let published = format!("services: {{{}: {{ports: ['{PUBLISHED_PORT}:80']}}}}", self.database);
             match self.habits.own_override {
                 OwnOverride::None => None,
                 OwnOverride::Password => {

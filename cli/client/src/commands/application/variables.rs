@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Subcommand};
+use skep_manifest::compose::dotenv;
+use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::wanted::sources::Variables;
 use skep_proto::text::listed;
-use skep_stack::{VariablesAnswer, VariablesOutcome, VariablesRequest};
+use skep_stack::{Existing, VariablesAnswer, VariablesOutcome, VariablesRequest};
 
 use crate::client::Client;
 use crate::commands::apply::{self, ApplyOptions, cluster};
@@ -56,10 +58,18 @@ enum Action {
         #[arg(required = true)]
         names: Vec<String>,
     },
+    /// Print the stored variables with their values, as a file for `skep env import`
+    Export(StackFlag),
     /// Add all variables of a file to the stored variables
     Import {
         #[command(flatten)]
         release: ReleaseFlags,
+        /// Replace stored values that differ from the file's
+        #[arg(long)]
+        force: bool,
+        /// Keep stored values that differ from the file's, and import the other variables
+        #[arg(long, conflicts_with = "force")]
+        keep_stored: bool,
         /// A file like .env
         file: PathBuf,
     },
@@ -111,10 +121,21 @@ pub async fn run(command: EnvCommand, client: &Client) -> anyhow::Result<()> {
             let generate = names.into_iter().collect();
             release.change(VariablesRequest { generate, force, ..VariablesRequest::default() }, client).await
         }
-        Action::Import { release, file } => {
+        Action::Export(stack) => {
+            for (name, value) in cluster::values(client, &stack.get()?).await?.variables {
+                println!("{}", dotenv::line(&name, &value));
+            }
+            Ok(())
+        }
+        Action::Import { release, force, keep_stored, file } => {
             let variables = settings::of_files(std::slice::from_ref(&file))?.unwrap_or_default();
             ensure!(!variables.is_empty(), "{} has no variables", file.display());
-            release.change(setting(variables), client).await
+            let existing = match (force, keep_stored) {
+                (true, _) => Existing::Replace,
+                (_, true) => Existing::Keep,
+                (false, false) => Existing::Refuse,
+            };
+            release.change(VariablesRequest { existing, ..setting(variables) }, client).await
         }
         Action::Unset { release, names } => {
             let unset = names.into_iter().collect();
@@ -158,6 +179,7 @@ impl ReleaseFlags {
                  value, and run `skep apply`"
             );
         }
+        let is_released = matches!(&outcome, VariablesOutcome::Applied { answer, .. } if answer.accepted.is_some());
         let released = match outcome {
             VariablesOutcome::Stored => Ok(()),
             VariablesOutcome::AwaitsFirstApply => {
@@ -170,6 +192,15 @@ impl ReleaseFlags {
             }
             VariablesOutcome::Failed(why) => Err(anyhow!(why)),
         };
-        released.context("the change is stored, but the services do not have it")
+        let Err(error) = released else { return Ok(()) };
+        if is_released && has_undone_variables(client, &stack).await {
+            return Err(error.context("the change has failed, and was undone"));
+        }
+        Err(error.context("the change is stored, but the services do not have it"))
     }
+}
+
+async fn has_undone_variables(client: &Client, stack: &str) -> bool {
+    let Ok(Some(last)) = cluster::last_revision(client, stack).await else { return false };
+    last.state.as_ref().and_then(State::failure).is_some_and(|failure| !failure.undo.variables.is_empty())
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use skep_docker_json::types::image::Distribution;
 use skep_manifest::Stack;
 use skep_manifest::stack::{ImageBuild, StackService};
+use skep_stack::Revision;
 
 use super::build_output::Folded;
 use crate::client::{Client, encode};
@@ -54,7 +55,30 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
             eprintln!("{cached} {} cached", if cached == 1 { "step was" } else { "steps were" });
         }
         for (position, image) in positions.into_iter().zip(&images) {
-            pin(client, &mut stack.parts.services[position], image).await?;
+            let service = &mut stack.parts.services[position];
+            pin(client, service, image).await?;
+            stack.parts.directives.built.insert(service.spec.annotations.name.clone());
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a build whose sources this checkout had at the last release. Its old image would run without the edits.
+pub fn check_sources(stack: &Stack, last: Option<&Revision>) -> anyhow::Result<()> {
+    let Some(last) = last.map(|last| &last.wanted) else { return Ok(()) };
+    if stack.kept.as_ref().zip(last.sources.as_ref()).is_none_or(|(now, then)| now.directory != then.directory) {
+        return Ok(());
+    }
+    for service in &stack.parts.services {
+        if last.directives.built.contains(&service.spec.annotations.name)
+            && let Some(missing) = service.build.as_ref().and_then(missing_source)
+        {
+            bail!(
+                "{}: {} does not exist, and the last release was built here; nothing was changed: correct `build`, or \
+                 add --no-build to run the earlier image",
+                service.key,
+                missing.display()
+            );
         }
     }
     Ok(())

@@ -1,10 +1,12 @@
 //! Looks at the relative paths of a Compose project, so that the manager can decide what they become.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use skep_manifest::Stack;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
 
 use super::files::digests;
@@ -34,6 +36,16 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
         path.is_large = checkout.identity.is_some() && is_large(Path::new(&path.absolute));
     }
     imports.iter().try_for_each(|given| add_import(checkout, given).with_context(|| format!("--import {given}")))
+}
+
+/// The files of the last revision that are neither at their path nor in the project's directory.
+pub fn missing_files(last: &Wanted, directory: &str) -> BTreeSet<String> {
+    let mut files: BTreeSet<_> = last.origins.values().flatten().cloned().collect();
+    files.retain(|file| {
+        let path = Path::new(file);
+        path.file_name().is_some_and(|name| !path.exists() && !Path::new(directory).join(name).exists())
+    });
+    files
 }
 
 /// Says that the files are those of an environment. The manager then keeps it out of production's folders.

@@ -33,13 +33,12 @@ async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result
 }
 
 pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer> {
-    let query = if request.stop_at_dropped_hosts { "?stop_at_dropped_hosts=true" } else { "" };
-    let route = format!("/skep/stacks/apply{query}");
-    let mut answer = client.post(&route, request).await;
+    let route = "/skep/stacks/apply";
+    let mut answer = client.post(route, request).await;
     // The leader may just have undone a release. After another client's revision, this is refused again.
     if answer.as_ref().is_err_and(|error| error.downcast_ref::<ApiError>().is_some_and(|error| error.status == 409)) {
         until_idle(client, &request.wanted.name, true).await?;
-        answer = client.post(&route, request).await;
+        answer = client.post(route, request).await;
     }
     let in_doubt = |error: anyhow::Error| match request.dry_run || error.is::<ApiError>() {
         true => error,

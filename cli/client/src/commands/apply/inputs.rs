@@ -117,8 +117,8 @@ impl InputFiles {
         self.options.stored = variables;
         self.options.domain = domain;
         let path = self.options.dotenv();
-        let is_missing =
-            self.options.env_files.is_none() && self.disk.vault.is_none() && path.symlink_metadata().is_err();
+        let has_encrypted = self.disk.vault.is_some() && path.with_added_extension("age").exists();
+        let is_missing = self.options.env_files.is_none() && !has_encrypted && path.symlink_metadata().is_err();
         self.options.earlier_dotenv =
             last.and_then(Sources::dotenv).filter(|text| is_missing && !text.is_empty()).cloned();
         if self.options.earlier_dotenv.is_some() {
@@ -183,6 +183,15 @@ impl InputFlags {
     /// The project in the current directory.
     pub fn of_directory(environment: EnvironmentFlag) -> Self {
         Self { environment, ..Self::default() }
+    }
+
+    /// Whether the user has left it to Compose's rules which files of a directory are read.
+    pub(super) fn takes_default_files(&self) -> bool {
+        let Ok(shared) = self.shared() else { return false };
+        match &shared[..] {
+            [directory] if directory.is_dir() => true,
+            _ => self.files.is_empty() && self.file.is_empty() && shared == compose_files(Path::new(".")),
+        }
     }
 
     /// The files that all environments share, and then that of the chosen one.

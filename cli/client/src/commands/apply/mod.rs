@@ -81,7 +81,7 @@ pub struct ApplyOptions {
     /// Undo manual changes; this accepts no loss of data
     #[arg(long)]
     force: bool,
-    /// Accept the loss that the plan lists under this name: a path, a volume, a variable, or a second writer
+    /// Accept the loss that the plan lists under this name: a volume, a path, a variable, a host or a port
     #[arg(long, value_name = "NAME")]
     accept_loss: Vec<String>,
     /// Send the stored credentials for the images' registries to the nodes that pull them
@@ -288,6 +288,12 @@ async fn read(
         stack.select(&inputs.service).map_err(|why| anyhow::anyhow!("--service: {why}"))?;
     }
     checkout::inspect(&mut stack, client, &inputs.import)?;
+    if let Some(checkout) = &mut stack.checkout {
+        checkout.has_default_files = inputs.takes_default_files();
+        if let Ok(Some(last)) = &last {
+            checkout.missing_files = checkout::missing_files(&last.wanted, &checkout.directory);
+        }
+    }
     if let Some(production) = given.production(&stack.name)
         && !inputs.is_of_repository()
     {
@@ -319,13 +325,12 @@ async fn build_and_apply(
     production_dotenv::check(&stack, !command.no_build)?;
     let offers = command.files.offers(stack.checkout.as_ref())?;
     if !command.no_build {
+        builds::check_sources(&stack, last.as_ref())?;
         builds::keep_apart(&mut stack);
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
     let request = Request::of(&stack, source, last.as_ref());
-    let can_ask = command.how.output == Output::Text && !command.watch && crate::terminal::can_ask();
-    let stop_at_dropped_hosts = can_ask && stack.checkout.is_some();
-    apply(client, Request { offers, stop_at_dropped_hosts, ..request }, Some(&stack), &command.how).await
+    apply(client, Request { offers, ..request }, Some(&stack), &command.how).await
 }
 
 /// Has the cluster apply a stack, and waits for it and for the services. `files` is `None` for a rollback.
@@ -365,12 +370,6 @@ pub async fn continue_with(
     flags: &ApplyOptions,
 ) -> anyhow::Result<()> {
     let timeout = flags.timeout()?;
-    let confirmed = if request.stop_at_dropped_hosts { answer.dropped_hosts.warning() } else { None };
-    if let Some(warning) = &confirmed {
-        ensure!(super::confirm(&format!("{}.", super::capitalized(warning)))?, "nothing was changed");
-        request.stop_at_dropped_hosts = false;
-        answer = files::submit(client, &mut request, flags.quiet).await?;
-    }
     let can_ask = flags.output == Output::Text && crate::terminal::can_ask();
     if can_ask && may_allow(&answer)? {
         for (node, words) in &answer.allowances.nodes {
@@ -393,7 +392,6 @@ pub async fn continue_with(
     if !flags.quiet {
         print(&answer, flags.output)?;
     }
-    answer.warnings.retain(|warning| confirmed.as_ref() != Some(warning));
     answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
     let Accepted { apply, release, .. } = answer.accepted.context("the daemon did not accept the apply")?;
     let show = match flags.output {
@@ -460,7 +458,7 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
 
 fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {
     let lines: Vec<_> = losses.iter().map(|loss| skep_proto::text::printable(&loss.text)).collect();
-    super::confirm(&format!("This apply loses data or settings:\n  {}", lines.join("\n  ")))
+    super::confirm(&format!("This change has effects that need your consent:\n  {}", lines.join("\n  ")))
 }
 
 /// Asks whether to remove services that may come from earlier versions of these files, or from others.

@@ -63,7 +63,7 @@ pub enum Until {
 pub async fn wait(
     client: &Client,
     wanted: &Wanted,
-    number: u64,
+    mut number: u64,
     until: Until,
     timeout: Duration,
     show: Show,
@@ -116,13 +116,19 @@ pub async fn wait(
                 hints::addresses(wanted).iter().for_each(|line| progress.say(&format!("  {}", printable(line))));
                 return Ok(());
             }
+            // The later release has the stored variables too.
+            State::Superseded { by_revision, .. } if wanted.is_amendment && by_revision > number => {
+                number = by_revision
+            }
             State::Superseded { by_revision, .. } => {
                 bail!("another apply (revision {by_revision}) replaced this release while waiting for it")
             }
             State::Undone(failure) | State::Failed(failure) => {
                 let mut report = logs.report(client, failure.task.as_deref()).await;
-                if report.lines.is_empty() && failure.task.is_some() {
-                    report.lines = recorded_lines(client, &failure.service).await.unwrap_or_default();
+                if report.lines.is_empty()
+                    && let Some(task) = &failure.task
+                {
+                    report.lines = recorded_lines(client, &failure.service, task).await.unwrap_or_default();
                 }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
                 let advice = hints::about_owners(wanted, &failure.service, &report.lines).unwrap_or_default() + &advice;
@@ -194,12 +200,12 @@ impl FailureLogs {
     }
 }
 
-/// What nodes have kept of the last failure of a service, whose tasks an undo may have removed.
-async fn recorded_lines(client: &Client, service: &str) -> anyhow::Result<Vec<String>> {
+/// What nodes have kept of the last failure of a task, which an undo may have removed.
+async fn recorded_lines(client: &Client, service: &str, task: &str) -> anyhow::Result<Vec<String>> {
     let found: Failures =
         client.clone().with_version(None).get(&format!("/skep/failures?service={}", encode(service))).await?;
-    let lines =
-        found.failures.into_iter().max_by_key(|failure| failure.at).map(|failure| failure.lines).unwrap_or_default();
+    let own = found.failures.into_iter().filter(|failure| failure.origin.task_id == task);
+    let lines = own.max_by_key(|failure| failure.at).map(|failure| failure.lines).unwrap_or_default();
     Ok(lines[lines.len().saturating_sub(LOG_LINES)..].iter().map(|line| line.trim_end().to_owned()).collect())
 }
 

@@ -74,6 +74,9 @@ pub struct RestoreFlags {
     /// Confirm that the lost node with the stack's data is powered off, and not just unreachable
     #[arg(long)]
     node_is_off: bool,
+    /// Accept the loss that a refusal lists under this name: a variable, a host or a port
+    #[arg(long, value_name = "NAME")]
+    accept_loss: Vec<String>,
     /// Do not ask before replacing data
     #[arg(short, long)]
     yes: bool,
@@ -188,6 +191,7 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
     let work = Work::Restore(Restore {
         paths: flags.path.into_iter().collect(),
         node_is_off: flags.node_is_off,
+        accepted_losses: flags.accept_loss.into_iter().collect(),
         ..plan.restore
     });
     let ended = run(client, into, &work, flags.job.detach)

@@ -41,7 +41,8 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
             whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
             whole.directives.life_cycles.extend(last.directives.life_cycles.get(name).map(|own| (name.clone(), *own)));
             whole.directives.builds.extend(last.directives.builds.get(name).map(|built| (name.clone(), built.clone())));
-            super::variables::keep(name, last, wanted, &mut whole);
+            whole.directives.built.extend(last.directives.built.get(name).cloned());
+            keep_variables(name, last, wanted, &mut whole);
             if !plan.followed.contains_key(name) {
                 whole.unsettled.extend(last.unsettled.get(name).map(|paths| (name.clone(), paths.clone())));
             }
@@ -56,4 +57,13 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     let services = &whole.services;
     whole.objects.retain(|object| object.service.as_ref().is_none_or(|name| services.contains_key(name)));
     whole
+}
+
+/// Copies the last revision's record of variables into the `next` revision, for a service that is not in the given
+/// files.
+fn keep_variables(service: &str, last: &Wanted, given: &Wanted, next: &mut Wanted) {
+    let all = (&last.directives.variables, &given.directives.variables, &mut next.directives.variables);
+    let (Some(last), Some(given), Some(next)) = all else { return };
+    next.set.extend(last.set.iter().filter(|name| !given.unset.contains_key(*name)).cloned());
+    next.lacking_files.extend(last.lacking_files.get(service).cloned());
 }

@@ -16,7 +16,6 @@ mod namespaces;
 mod notes;
 mod observed;
 mod owner;
-pub(super) mod variables;
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
 //! Decides whether the given files own an object of the stack that they do not declare.
 
-use std::path::Path;
-
-use skep_proto::model::stack::wanted::{covers, origin_key};
+use skep_proto::model::Dialect;
+use skep_proto::model::stack::wanted::{DECLARATION, covers, file_key, origin_key};
 
 use super::Wanted;
 
@@ -24,22 +23,34 @@ pub fn ownership(kind: &str, name: &str, wanted: &Wanted, last: Option<&Wanted>)
     let Some(last) = last.filter(is_of) else { return Ownership::Foreign };
     // A stored revision may have no origins.
     let Some(files) = last.origins.get(&origin_key(kind, name)) else { return Ownership::Uncertain };
-    if !files.is_empty() && files.iter().all(|file| covers(&wanted.scope, file)) {
+    let declaring = if kind == "service" { declaration(last, name).unwrap_or(files) } else { files };
+    if !declaring.is_empty() && declaring.iter().all(|file| covers(&wanted.scope, file)) {
+        return Ownership::Owned;
+    }
+    // A file was renamed if it is gone, and the given files have another of its services.
+    let is_gone = |file: &String| wanted.checkout.as_ref().is_some_and(|own| own.missing_files.contains(file));
+    let has_sibling = wanted.services.keys().any(|other| declaration(last, other) == Some(declaring));
+    if declaring.iter().all(is_gone) && has_sibling {
         return Ownership::Owned;
     }
     // A file with the same name in another directory was either moved or is another file.
-    let name_of = |path: &String| Path::new(path).file_name().map(ToOwned::to_owned);
-    let is_alike = |file: &String| wanted.scope.iter().any(|given| name_of(given) == name_of(file));
+    let is_alike = |file: &String| wanted.scope.iter().any(|given| file_key(given) == file_key(file));
     // Files of the same names count as the same files in another checkout if they still declare another service that
     // came from the earlier files.
     let is_theirs = |other: &String| last.origins.get(&origin_key("service", other)) == Some(files);
+    let is_of_compose = wanted.checkout.is_some() || wanted.has(Dialect::Compose);
     let is_of_project =
-        wanted.checkout.is_some() && !files.contains(&String::new()) && wanted.services.keys().any(is_theirs);
-    match files.iter().all(is_alike) {
+        is_of_compose && !files.contains(&String::new()) && (has_sibling || wanted.services.keys().any(is_theirs));
+    match declaring.iter().all(is_alike) {
         true if is_of_project => Ownership::Owned,
         false if !wanted.is_rollback => Ownership::Foreign,
         _ => Ownership::Uncertain,
     }
+}
+
+/// The file that has declared a service. Without that record, any of the files that it was made from may have.
+fn declaration<'a>(last: &'a Wanted, service: &str) -> Option<&'a Vec<String>> {
+    last.origins.get(&origin_key(DECLARATION, service)).or_else(|| last.origins.get(&origin_key("service", service)))
 }
 
 #[cfg(test)]

@@ -7,27 +7,11 @@ use skep_proto::model::container::Mount;
 use skep_proto::model::stack::storage::{MountPoint, Origin, SLOT, Storage, StorageKind, folder_words};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::PathKind;
-use skep_proto::model::{ServiceSpec, Task, TaskState};
+use skep_proto::model::{Task, TaskState};
 
 use super::{Member, Project, below, overlap, slug};
 use crate::apply::plan::{Ownership, ownership};
 use crate::apply::{Beside, EmptyStart};
-
-/// Warns of each mount target that a rollback switches to other storage. The user has asked for that revision, so these
-/// do not count as losses.
-pub(super) fn after_rollback(present: &ServiceSpec, earlier: &ServiceSpec) -> Vec<String> {
-    let warning = |mount: &Mount| {
-        let back = earlier.mounts().find(|back| back.target == mount.target)?;
-        let from = Storage::of_mount(present, mount)?;
-        let to = Storage::of_mount(earlier, back)?;
-        let service = &present.annotations.name;
-        let target = &mount.target;
-        (from.key() != to.key()).then(|| {
-            format!("service {service}: {target} returns to {}, without what was written to {}", to.name, from.name)
-        })
-    };
-    present.mounts().filter(|mount| !mount.read_only).filter_map(warning).collect()
-}
 
 impl Project<'_> {
     pub(super) fn starts_empty(&mut self, member: usize, name: &str, beside: Beside) {

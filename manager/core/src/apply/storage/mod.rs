@@ -37,7 +37,7 @@ use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::container::Mount;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
-use skep_proto::model::stack::plan::{How, Loss, Prune, Refusal};
+use skep_proto::model::stack::plan::{How, Loss, LossKind, Prune, Refusal};
 use skep_proto::model::stack::storage::{Origin, StackStorage, StorageKind, slug};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::Checkout;
@@ -105,7 +105,6 @@ fn inherit(wanted: &Wanted, state: &View) -> Resolved {
             if ran_anywhere && spec.mounts().all(|mount| mount.host_path().is_none()) && has_no_paths {
                 spec.storage.iter_mut().for_each(|storage| storage.nodes.clear());
             }
-            result.warnings.extend(empty_start::after_rollback(&present.spec, spec));
         } else if !unsent.is_empty() {
             let paths = listed(&unsent, "and");
             result
@@ -247,8 +246,8 @@ impl<'a> Project<'a> {
 
     /// The member would write beside another writer, which the user can accept by `name`.
     fn add_second_writer(&mut self, member: usize, name: &str, text: String) {
-        let about = self.members[member].name().to_owned();
-        self.result.second_writers.push(Loss { name: name.to_owned(), text, about });
+        let loss = Loss::new(LossKind::Data, name, self.members[member].name(), text);
+        self.result.second_writers.push(loss);
     }
 
     /// Whether the constraints of all these members allow the node.

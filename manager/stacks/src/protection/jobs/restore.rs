@@ -125,7 +125,7 @@ impl Run {
             notes.extend(remarks(restoration, state));
             self.restore_images(point, &request.target).await?;
             if !point.wanted.services.is_empty() {
-                self.check(point.request(&request.point)).await?;
+                self.check(restoration.apply(), |loss| restoration.accepts(loss)).await?;
             }
         }
         let fetched = self.fetch_parts(&point.parts, request, &job.nodes).await?;
@@ -207,9 +207,9 @@ impl Run {
     }
 
     async fn apply_point(&self, restoration: &Restoration) -> Result<(), StackError> {
-        let Restoration { request, point, .. } = restoration;
+        let point = &restoration.point;
         if !point.wanted.services.is_empty() {
-            self.apply(point.request(&request.point)).await?;
+            self.apply(restoration.apply()).await?;
         }
         self.record_images(point).await
     }
@@ -296,19 +296,19 @@ impl Run {
         .await
     }
 
-    /// Makes sure that the cluster would accept the request. Returns it with the consent that it needs: the user has
-    /// agreed to replace the stack.
-    async fn check(&self, mut request: Request) -> Result<Request, StackError> {
+    /// Makes sure that the cluster would accept the request. Returns it with the consent that it needs.
+    async fn check(&self, mut request: Request, is_accepted: impl Fn(&Loss) -> bool) -> Result<Request, StackError> {
         request.last_revision = self.keeper.stacks.revisions(&self.stack).await?.last().map_or(0, |last| last.number);
         let plan = self.keeper.stacks.apply_now(Request { dry_run: true, ..request.clone() }).await?;
-        request.accepted_losses = plan.plan.losses.iter().map(|loss| loss.name.clone()).collect();
-        let of_losses: Vec<_> = plan.plan.losses.iter().map(Loss::refusal).collect();
+        let accepted: Vec<_> = plan.plan.losses.into_iter().filter(is_accepted).collect();
+        request.accepted_losses = accepted.iter().map(|loss| loss.name.clone()).collect();
+        let of_losses: Vec<_> = accepted.iter().map(Loss::refusal).collect();
         refuse(plan.refusals.into_iter().filter(|refusal| !of_losses.contains(refusal))).map(|()| request)
     }
 
-    /// Returns when its services are written.
+    /// Returns when its services are written. The stack is stopped by now, so no loss holds it up.
     async fn apply(&self, request: Request) -> Result<(), StackError> {
-        let answer = self.keeper.stacks.apply_now(self.check(request).await?).await?;
+        let answer = self.keeper.stacks.apply_now(self.check(request, |_| true).await?).await?;
         refuse(answer.refusals.into_iter())?;
         let Some(number) = answer.accepted.and_then(|accepted| accepted.apply) else { return Ok(()) };
         let progress = release::progress(&*self.control.current_state().await?, &self.stack, Some(number));

@@ -114,15 +114,31 @@ pub struct LackingAllowances {
     pub refusals: usize,
 }
 
-/// Something that an apply would destroy or leave behind, which needs the user's consent.
+/// A harmful effect of a change, which needs the user's consent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// What the files call it, and `--accept-loss` too: a path, a volume or a variable.
+    #[serde(default)]
+    pub kind: LossKind,
+    /// What the files call it, and `--accept-loss` too: a path, a volume, a variable, a host or a port.
     pub name: String,
     /// What would be lost, and how to keep it.
     pub text: String,
     /// The service that it concerns.
     pub about: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LossKind {
+    /// Storage starts empty, is deleted, returns to an older copy, or gets a second writer.
+    #[default]
+    Data,
+    /// A variable, a secret or the settings of a file are lost or replaced.
+    Value,
+    /// A guard disappears, or a port opens.
+    Exposure,
+    /// A host, a port or the name of a service no longer answers.
+    Service,
 }
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -157,6 +173,10 @@ impl PlanStep {
 }
 
 impl Loss {
+    pub fn new(kind: LossKind, name: &str, about: &str, text: String) -> Self {
+        Self { kind, name: name.to_owned(), text, about: about.to_owned() }
+    }
+
     /// What an apply answers until the user has accepted the loss by its name. Clients that know nothing of losses show
     /// it like any other refusal.
     pub fn refusal(&self) -> Refusal {

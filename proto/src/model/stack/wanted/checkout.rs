@@ -31,6 +31,11 @@ pub struct Checkout {
     pub imports: BTreeSet<String>,
     /// Those of them for which the user names the folder.
     pub import_sources: BTreeMap<String, ImportSource>,
+    /// The user has named no files, so they are those that Compose finds by itself.
+    pub has_default_files: bool,
+    /// The files of the last revision that the client does not have, because they were deleted or renamed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_files: BTreeSet<String>,
     /// It is a commit of a followed repository: it has all that git tracks, and nothing else.
     pub is_commit: bool,
     /// The commit is deployed because it is new, and not because somebody has asked for a retry.

@@ -33,6 +33,9 @@ pub struct Directives {
     /// The builds of a deployment from git, by service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Built>,
+    /// The services whose images the client has built.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub built: BTreeSet<String>,
     /// For the relative paths that are a node's own: the content that the last client had there.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_paths: BTreeMap<String, Digests>,
@@ -86,6 +89,7 @@ impl Directives {
             life_cycles: self.life_cycles.clone(),
             variables: self.variables.as_ref().map(VariableUse::remembered),
             builds: self.builds.clone(),
+            built: self.built.clone(),
             node_paths: self.node_paths.clone(),
             ..Self::default()
         }

@@ -18,6 +18,9 @@ use self::sources::{Environment, Sources};
 use crate::model::kube::applied::AppliedPods;
 use crate::model::{Dialect, FileKind, NetworkSpec, ServiceSpec};
 
+/// In [`Wanted::origins`], the kind for the first file that has a service. Later files only override its settings.
+pub const DECLARATION: &str = "declaration";
+
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Wanted {
     pub name: String,
@@ -33,7 +36,8 @@ pub struct Wanted {
     pub objects: Vec<Object>,
     /// What its manifests add to namespaces. With `None` they stay as they are.
     pub namespaces: Option<BTreeMap<String, AppliedPods>>,
-    /// The files that declare each service and network, by [`origin_key`].
+    /// The files that each service and network is made from, by [`origin_key`]. A service that is merged from several
+    /// files also has a [`DECLARATION`].
     pub origins: BTreeMap<String, Vec<String>>,
     /// The given files and folders.
     pub scope: Vec<String>,
@@ -67,16 +71,26 @@ pub struct FileWanted {
     pub has_content: bool,
 }
 
+impl FileWanted {
+    /// One that the cluster has under exactly this name.
+    pub fn existing(kind: FileKind, name: &str) -> Self {
+        Self { kind, key: name.to_owned(), name: name.to_owned(), is_named: true, has_content: false }
+    }
+}
+
 /// Secrets and configs that a service's spec refers to.
 pub fn references(spec: &ServiceSpec) -> impl Iterator<Item = (FileKind, String)> {
     spec.files().map(|(kind, name)| (kind, name.to_owned()))
 }
 
 impl Wanted {
-    /// Its entry in [`Self::origins`] for a `service` or `network`.
-    pub fn origin(&self, kind: &str, name: &str) -> Option<(String, Vec<String>)> {
-        let key = origin_key(kind, name);
-        self.origins.get(&key).map(|files| (key, files.clone()))
+    /// Its entries in [`Self::origins`] for a `service` or `network`.
+    pub fn origin(&self, kind: &str, name: &str) -> Vec<(String, Vec<String>)> {
+        let mut keys = vec![origin_key(kind, name)];
+        if kind == "service" {
+            keys.push(origin_key(DECLARATION, name));
+        }
+        keys.into_iter().filter_map(|key| self.origins.get(&key).map(|files| (key, files.clone()))).collect()
     }
 
     /// `None` for production.
@@ -144,6 +158,16 @@ pub fn covers(scope: &[String], file: &str) -> bool {
     let is_it =
         |given: &String| given == file || given.strip_suffix('/').is_some_and(|given| folder == Some(Path::new(given)));
     !file.is_empty() && scope.iter().any(is_it)
+}
+
+/// The name by which a file is recognised in another checkout. Compose's default names count as one.
+pub fn file_key(path: &str) -> String {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let stem = name.strip_suffix(".yaml").or_else(|| name.strip_suffix(".yml"));
+    match stem.map(|stem| stem.trim_prefix("docker-")) {
+        Some(stem) if stem == "compose" || stem.starts_with("compose.") => format!("{stem}.yaml"),
+        Some(_) | None => name.to_owned(),
+    }
 }
 
 /// The version in the name of a secret or config: 1 for `NAME`, 2 for `NAME-2`.

@@ -4,7 +4,8 @@
 //! 2. An apply or an undo that is being written may end first.
 //! 3. The [amendment](crate::Amendment) is applied like any other request.
 //!
-//! A change that cannot be released stays stored, and the next apply uses it.
+//! A change whose release cannot begin stays stored, and the next apply uses it. If the release is undone, so is
+//! [the change](super::undo).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,10 +39,22 @@ pub struct VariablesRequest {
     pub generate: BTreeSet<String>,
     /// Also generate values for those that have one.
     pub force: bool,
+    /// What becomes of a variable of `set` that has another stored value.
+    pub existing: Existing,
     /// Only store the change.
     pub no_release: bool,
     /// See [`Stacks::check_environment`].
     pub is_environment: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Existing {
+    #[default]
+    Replace,
+    Keep,
+    /// Nothing is stored.
+    Refuse,
 }
 
 /// It holds secrets, and so has no `Debug`.
@@ -50,7 +63,7 @@ pub struct VariablesRequest {
 pub struct VariablesAnswer {
     /// The variables that were stored or removed.
     pub changed: Vec<String>,
-    /// Those of [`VariablesRequest::generate`] that keep their values.
+    /// Those that keep their values, although the request has other ones for them.
     pub kept: Vec<String>,
     /// Those of the newly stored variables that the files do not use.
     pub unused: Vec<String>,
@@ -99,6 +112,14 @@ impl Stacks {
         }
         let mut answer = VariablesAnswer::default();
         let mut change = SettingsChange { set: request.set, unset: request.unset, ..SettingsChange::default() };
+        if request.existing == Existing::Keep {
+            let stored = self.values(stack).await?.variables;
+            let differs = |name: &String, value: &mut Confidential| stored.get(name).is_some_and(|own| *own != value.0);
+            answer.kept.extend(change.set.extract_if(.., differs).map(|(name, _)| name));
+        }
+        if request.existing != Existing::Replace {
+            change.only_new = change.set.keys().cloned().collect();
+        }
         let mut present = BTreeSet::new();
         if !request.generate.is_empty() && !request.force {
             let stack = stack.to_owned();
@@ -107,9 +128,12 @@ impl Stacks {
         for name in request.generate {
             if present.contains(&name) {
                 answer.kept.push(name);
-            } else {
-                change.set.entry(name).or_insert_with(random_value);
+                continue;
             }
+            if !request.force {
+                change.only_new.insert(name.clone());
+            }
+            change.set.entry(name).or_insert_with(random_value);
         }
         settings::change(&*self.documents, stack, &change).await?;
         answer.changed = change.set.keys().chain(&change.unset).cloned().collect();
@@ -162,7 +186,9 @@ fn running_release(state: &View, stack: &str) -> Result<VariablesOutcome, StackE
     };
     let accepted = Accepted { release: Some(last.number), revision: last.number, ..Accepted::default() };
     let answer = Answer { accepted: Some(accepted), ..Answer::default() };
-    Ok(VariablesOutcome::Applied { request: Box::new(Request::of_rollback(last, last)), answer: Box::new(answer) })
+    let mut request = Request::of_rollback(last, last);
+    request.wanted.is_amendment = true;
+    Ok(VariablesOutcome::Applied { request: Box::new(request), answer: Box::new(answer) })
 }
 
 /// The variables that are not empty. A stored value wins over the shell of the last release, and that over its files.
@@ -233,6 +259,23 @@ mod tests {
         assert_eq!(stacks.values(STACK).await.unwrap().variables["NEW"].len(), GENERATED_LENGTH);
         let forced = stacks.change_variables(STACK, VariablesRequest { force: true, ..request }).await.unwrap();
         assert_eq!(forced.changed, ["KEY", "NEW"]);
+    }
+
+    #[tokio::test]
+    async fn an_import_replaces_a_stored_value_only_if_it_says_so() {
+        let stacks = applied();
+        let of = |value: &str, existing| {
+            let set = ["A", value].map(|name| (name.to_owned(), Confidential(value.into()))).into();
+            VariablesRequest { set, existing, no_release: true, ..VariablesRequest::default() }
+        };
+        stacks.change_variables(STACK, of("first", Existing::Refuse)).await.unwrap();
+        stacks.change_variables(STACK, of("first", Existing::Refuse)).await.unwrap();
+        let refusal = stacks.change_variables(STACK, of("second", Existing::Refuse)).await.err().unwrap();
+        assert!(refusal.to_string().contains("would replace the stored value of A"), "{refusal}");
+        assert!(stacks.values(STACK).await.unwrap().variables.keys().eq(["A", "first"]));
+        let kept = stacks.change_variables(STACK, of("second", Existing::Keep)).await.unwrap();
+        assert_eq!((kept.kept, kept.changed), (vec!["A".to_owned()], vec!["second".to_owned()]));
+        assert_eq!(stacks.values(STACK).await.unwrap().variables["A"], "first");
     }
 
     #[tokio::test]

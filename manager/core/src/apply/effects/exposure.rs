@@ -1,0 +1,102 @@
+//! Guards that would disappear, and ports that would open.
+
+use std::collections::BTreeMap;
+
+use skep_proto::model::ServiceSpec;
+use skep_proto::model::route::Route;
+use skep_proto::model::service::PortConfig;
+use skep_proto::model::stack::plan::{Loss, LossKind};
+
+use super::{Services, StackTransition};
+
+/// The routes of a stack, by host.
+struct Hosts<'a>(BTreeMap<&'a String, Vec<&'a Route>>);
+
+/// Requests that a guard refuses now, and that would reach the same service or address without it.
+pub(super) fn guards(change: &StackTransition<'_>) -> Vec<Loss> {
+    let all = change.before.values().flat_map(|spec| spec.routes().iter().map(move |route| (*spec, route)));
+    let guarded: Vec<_> = all.filter(|(_, route)| route.has_guard()).collect();
+    if guarded.is_empty() {
+        return Vec::new();
+    }
+    let before = Hosts::of(&change.before);
+    let after = Hosts::of(&change.after);
+    let mut losses = Vec::new();
+    for (service, spec) in change.plan.written() {
+        for route in spec.routes().iter().filter(|route| route.redirect_to.is_empty()) {
+            for (owner, old) in &guarded {
+                let path = if covers(route, &old.path) { &old.path } else { &route.path };
+                if let Some(guard) = lost_guard(old, route)
+                    && is_same_site(owner, old, spec, route)
+                    && before.serves(old, path)
+                    && after.serves(route, path)
+                {
+                    let address = format!("{}{path}", if route.host.is_empty() { "*" } else { &route.host });
+                    let text = format!("{address} would admit visitors whom its guard ({guard}) refuses now");
+                    losses.push(Loss::new(LossKind::Exposure, &address, service, text));
+                }
+            }
+        }
+    }
+    losses
+}
+
+/// Whether `new` leads to the pages that `old` has guarded: at the same address, or to the same service, which may
+/// have moved to another host.
+fn is_same_site(owner: &ServiceSpec, old: &Route, server: &ServiceSpec, new: &Route) -> bool {
+    let is_same_service = owner.annotations.name == server.annotations.name;
+    if old.host == new.host {
+        return is_same_service || old.path == new.path;
+    }
+    let has_host = |spec: &ServiceSpec, host: &String| spec.routes().iter().any(|route| route.host == *host);
+    is_same_service && !has_host(server, &old.host) && !has_host(owner, &new.host)
+}
+
+fn lost_guard(old: &Route, new: &Route) -> Option<&'static str> {
+    let is_wider = new.allow.iter().any(|network| !old.allow.iter().any(|known| known.contains(network)));
+    old.guards().find(|guard| !new.guards().any(|own| own == *guard) || (*guard == "allow" && is_wider))
+}
+
+fn covers(route: &Route, path: &str) -> bool {
+    let rest = path.strip_prefix(&route.path);
+    rest.is_some_and(|rest| rest.is_empty() || (!route.is_exact && rest.starts_with('/')))
+}
+
+impl<'a> Hosts<'a> {
+    fn of(services: &Services<'a>) -> Self {
+        let mut hosts = BTreeMap::<_, Vec<_>>::new();
+        for route in services.values().flat_map(|spec| spec.routes()) {
+            hosts.entry(&route.host).or_default().push(route);
+        }
+        Self(hosts)
+    }
+
+    /// Whether the route gets the requests for a path, and no longer route of its host does.
+    fn serves(&self, route: &Route, path: &str) -> bool {
+        let mut others = self.0.get(&route.host).into_iter().flatten();
+        covers(route, path) && !others.any(|other| other.path.len() > route.path.len() && covers(other, path))
+    }
+}
+
+/// The first release of a stack opens its ports on purpose.
+pub(super) fn ports(change: &StackTransition<'_>) -> Vec<Loss> {
+    if change.before.is_empty() {
+        return Vec::new();
+    }
+    let open: Vec<_> = change.before.values().flat_map(|spec| spec.ports()).collect();
+    let number = |port: &PortConfig| port.published.unwrap_or(port.target);
+    let is_open = |new: &PortConfig| {
+        let is_as_wide = |old: &PortConfig| old.address.is_none() || old.address == new.address;
+        open.iter().any(|old| number(old) == number(new) && old.protocol == new.protocol && is_as_wide(old))
+    };
+    let mut losses = Vec::new();
+    for (service, spec) in change.plan.written() {
+        let is_local = |port: &PortConfig| port.address.is_some_and(|address| address.is_loopback());
+        for port in spec.ports().filter(|port| !is_open(port) && !is_local(port)) {
+            let name = number(port).to_string();
+            let text = format!("{service} would publish port {name}, which is closed now");
+            losses.push(Loss::new(LossKind::Exposure, &name, service, text));
+        }
+    }
+    losses
+}
