@@ -146,7 +146,8 @@ impl Lab {
 
     /// A node is down only after a minute of silence, which no busy machine causes.
     pub fn tolerate_silence(&self) {
-        self.docker("m1", "swarm update --dispatcher-heartbeat 20s").expect("m1 is a manager");
+        // Docker's client fails if the leader changes the cluster's record between its read and its write.
+        eventually("m1 takes the heartbeat", || self.docker("m1", "swarm update --dispatcher-heartbeat 20s").map(drop));
     }
 
     /// Restores the default heartbeat, for a test that waits until a node is down.

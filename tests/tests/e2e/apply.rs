@@ -94,13 +94,13 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     let said = project.apply(&file, &["--force"]).unwrap();
     assert!(said.contains("replicas: 2 -> 1"), "{said}");
 
-    // Roll back to the first revision with its files, and prune objects that are no longer wanted.
+    // Roll back to the first revision with its config and today's secret, and prune objects that are no longer wanted.
     let said = project.skep(&["stack", "rollback", "-d", "demo", "1"]).unwrap();
     assert!(said.contains("config /c: demo_conf-2 -> demo_conf\n"), "{said}");
     let container = &project.spec("demo_web")["Spec"]["TaskTemplate"]["ContainerSpec"];
     assert_eq!(
         (&container["Configs"][0]["ConfigName"], &container["Secrets"][0]["SecretName"]),
-        (&"demo_conf".into(), &"demo_key".into())
+        (&"demo_conf".into(), &"demo_key-2".into())
     );
     project.write("stack.yml", &stack("second", 1, ""));
     let said = project.apply(&file, &[]).unwrap();

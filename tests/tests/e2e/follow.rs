@@ -190,7 +190,7 @@ fn a_repository_reaches_nothing_of_the_manager_and_a_failed_commit_leaves_the_ol
         (with(&format!("env_file: {}", of_manager.display())), "private.env"),
         (with("environment: {A: '${PATH:?it has no variables}'}"), "it has no variables"),
         (COMPOSE.replace("./site:", "./link:"), "leads out of the repository"),
-        (COMPOSE.replace("word.age", "other.age"), "encrypted for another key"),
+        (COMPOSE.replace("word.age", "other.age"), "it is for another key"),
         (COMPOSE.replace("build: .", "build: {secrets: [word]}\n    image: busybox:test"), "--no-build"),
         (with("privileged: true"), "option:privileged is not approved"),
         (COMPOSE.replace("sh -c 'cat", "sh -c 'exit 3; cat"), "back at the earlier version: shop_web"),

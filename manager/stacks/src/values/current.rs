@@ -23,7 +23,7 @@ use crate::{Request, Revision, StackError, settings};
 pub(crate) struct ValueRemarks {
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
-    /// The variables whose stored values only an apply can bring in.
+    /// The variables that are no longer stored, or whose stored values only an apply can bring in.
     pub losses: Vec<Loss>,
 }
 
@@ -51,6 +51,9 @@ pub(crate) fn apply(request: &mut Request, history: &History, state: &View) -> R
         }
         request.earlier_values = Some(changes);
         return Ok(remarks);
+    }
+    if !request.is_restore() {
+        remarks.losses.extend(removed(&used, &current.wanted, history));
     }
     if !used.is_empty() {
         let names: Vec<_> = used.into_iter().collect();
@@ -112,6 +115,22 @@ fn outdated(wanted: &Wanted, stored: &Variables, why: &StackError) -> Vec<Loss> 
         Loss::new(LossKind::Value, &name, &wanted.name, text)
     };
     changed.into_iter().map(loss).collect()
+}
+
+/// Variables that only the earlier release needs, and that were removed from the store since, as after a rename.
+fn removed(used: &BTreeSet<String>, wanted: &Wanted, history: &History) -> Vec<Loss> {
+    let Some(variables) = &wanted.directives.variables else { return Vec::new() };
+    let mut names: BTreeSet<_> = used.iter().filter(|name| variables.unset.contains_key(*name)).cloned().collect();
+    if !names.is_empty()
+        && let Some(present) = history.in_force().and_then(|last| last.wanted.sources.as_deref())
+    {
+        names = &names - &interpolation::used_by(present);
+    }
+    let loss = |name: String| {
+        let text = format!("that release had a stored value of {name}, which is gone: set it with `skep env set`");
+        Loss::new(LossKind::Value, &name, &wanted.name, text)
+    };
+    names.into_iter().map(loss).collect()
 }
 
 /// Whether the request returns to the release before the present one, or across nothing but changes of variables.
