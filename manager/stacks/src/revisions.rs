@@ -126,6 +126,11 @@ fn undone(history: &History, failed: u64, restored: &BTreeSet<String>) -> Option
         };
         let spec = &before.wanted.services[name];
         let undone = wanted.services.insert(name.clone(), spec.clone());
+        if undone.is_none() {
+            let directives = &before.wanted.directives;
+            wanted.directives.life_cycles.extend(directives.life_cycles.get(name).map(|own| (name.clone(), *own)));
+            wanted.directives.default_restart.extend(directives.default_restart.get(name).cloned());
+        }
         wanted.origins.remove(&origin_key(DECLARATION, name));
         wanted.origins.extend(before.wanted.origin("service", name));
         // The service may have kept the spec of another failed release, and returned to that.

@@ -26,7 +26,9 @@ pub(crate) fn of(state: &View, stack: &str) -> Result<Amendment, StackError> {
     let Some((last, present)) = history.last().zip(history.last_wanted()) else { return Ok(Amendment::default()) };
     // The files of a release that was undone have made none of the services.
     let sources = history.in_force().unwrap_or(last).wanted.sources.clone();
-    let wanted = Wanted { sources, ..present.clone() };
+    let mut wanted = Wanted { sources, ..present.clone() };
+    // A variable brings back no service that an undo or a user has removed.
+    wanted.services.retain(|name, _| state.service_named(name).is_some());
     let mut request = Request::of_rollback(&Revision { wanted, ..Revision::default() }, last);
     let stored = settings::values(state, stack)?.variables;
     // A service may have the values of any release since the last good one.

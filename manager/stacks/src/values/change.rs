@@ -1,6 +1,6 @@
 //! The path of a changed variable, for `skep env` and the dashboard.
 //!
-//! 1. The change is stored. An error up to here has changed nothing.
+//! 1. The change is stored, if the files can be read with it. An error up to here has changed nothing.
 //! 2. An apply or an undo that is being written may end first.
 //! 3. The [amendment](crate::Amendment) is applied like any other request.
 //!
@@ -19,6 +19,7 @@ use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::variables::Variables;
 
+use super::interpolation::{self, differing, with_stored};
 use crate::settings::{self, SettingsChange};
 use crate::stacks::internal;
 use crate::{Amendment, Answer, Request, Revision, StackError, Stacks, revisions};
@@ -135,6 +136,11 @@ impl Stacks {
             }
             change.set.entry(name).or_insert_with(random_value);
         }
+        if !request.no_release {
+            let stack = stack.to_owned();
+            let change = change.clone();
+            self.compute(move |state| check_readable(state, &stack, &change)).await?;
+        }
         settings::change(&*self.documents, stack, &change).await?;
         answer.changed = change.set.keys().chain(&change.unset).cloned().collect();
         if change.is_empty() || request.no_release {
@@ -174,6 +180,18 @@ impl Stacks {
         let applied = self.apply(request.clone()).await?;
         Ok(VariablesOutcome::Applied { request: Box::new(request), answer: Box::new(applied) })
     }
+}
+
+/// A value with which the files cannot be read would block every later release of the stack.
+fn check_readable(state: &View, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
+    let history = revisions::history(state, stack)?;
+    let Some(sources) = history.in_force().and_then(|last| last.wanted.sources.as_deref()) else { return Ok(()) };
+    let mut stored = settings::values(state, stack)?.variables;
+    stored.retain(|name, _| !change.unset.contains(name));
+    stored.extend(change.set.iter().map(|(name, value)| (name.clone(), value.0.clone())));
+    let changed = differing(&sources.stored, &stored).collect();
+    let read = interpolation::read(&with_stored(sources, &stored, &changed));
+    read.map(drop).map_err(|error| StackError::Invalid(format!("nothing was stored: {error}")))
 }
 
 /// Lets the client wait for a release that has the stored variables already, as a repeated apply does.

@@ -15,12 +15,14 @@ const FIELD_INDENT: &str = "    ";
 /// The stored variables that the files refer to, each with its value. The stack's name is no secret, and advice needs it.
 pub(crate) fn interpolated(wanted: &Wanted) -> BTreeSet<(String, String)> {
     let (Some(sources), Some(used)) = (&wanted.sources, &wanted.directives.variables) else { return BTreeSet::new() };
-    sources
-        .stored
-        .clone()
-        .into_iter()
-        .filter(|(name, value)| used.set.contains(name) && *value != wanted.name)
-        .collect()
+    let mut all = BTreeSet::new();
+    for (name, value) in sources.stored.iter().filter(|(name, _)| used.set.contains(*name)) {
+        // A command has the words of a value as separate arguments, without their quoting.
+        let unquoted = value.replace(['"', '\'', '\\'], "");
+        let parts = unquoted.split_whitespace().chain([value.as_str()]).filter(|part| *part != wanted.name);
+        all.extend(parts.map(|part| (name.clone(), part.to_owned())));
+    }
+    all
 }
 
 /// Losses stay as they are, because the user must repeat their names, and they have no values.

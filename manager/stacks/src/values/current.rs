@@ -110,6 +110,9 @@ fn outdated(wanted: &Wanted, stored: &Variables, why: &StackError) -> Vec<Loss> 
     let Some(sources) = &wanted.sources else { return Vec::new() };
     let used = interpolation::used_by(sources);
     let changed: BTreeSet<_> = differing(&sources.stored, stored).filter(|name| used.contains(name)).collect();
+    let why = why.to_string();
+    // Further lines quote the files.
+    let why = why.lines().next().unwrap_or_default();
     let loss = |name: String| {
         let text = format!("{name} would have its earlier value, and not the stored one: {why}");
         Loss::new(LossKind::Value, &name, &wanted.name, text)

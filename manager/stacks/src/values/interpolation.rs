@@ -10,6 +10,7 @@ use skep_core::view::View;
 use skep_manifest::sources::{is_stand_in, read_again};
 use skep_manifest::stack::{DeclaredFile, Stack, StackService};
 use skep_proto::model::ServiceSpec;
+use skep_proto::model::stack::variables::concealed;
 use skep_proto::model::stack::wanted::sources::{Sources, Variables};
 use skep_proto::model::stack::wanted::{FileWanted, Wanted, version_of};
 
@@ -57,17 +58,15 @@ pub(super) fn update(
     let open = unchanged.keys().cloned().collect();
     let mut update =
         Update { request, earlier, stored, changed, open, is_limited: false, result: Interpolated::default() };
-    let current = update.with_stored(&own);
-    let new = read_again(&current).map_err(|problems| {
-        StackError::Invalid(format!("the files of the release cannot be read with these variables\n{problems}"))
-    })?;
+    let current = with_stored(&own, stored, &update.changed);
+    let new = read(&current)?;
     update.amend(&own, &new)?;
 
     let all_profiles = Sources { profiles: vec!["*".to_owned()], ..own };
     let older = revisions.iter().rev().filter_map(|revision| revision.wanted.sources.as_deref());
     for sources in older.chain([&all_profiles]) {
         if !update.open.is_empty()
-            && let Ok(other) = read_again(&update.with_stored(sources))
+            && let Ok(other) = read_again(&with_stored(sources, stored, &update.changed))
             && other.parts.services.iter().any(|service| update.open.contains(&service.spec.annotations.name))
         {
             update.amend(sources, &other)?;
@@ -91,13 +90,6 @@ pub(super) fn update(
 }
 
 impl Update<'_> {
-    /// A value that was stored since wins over the shell of then.
-    fn with_stored(&self, sources: &Sources) -> Sources {
-        let mut sources = Sources { stored: self.stored.clone(), ..sources.clone() };
-        sources.shell.retain(|name, _| !self.changed.contains(name));
-        sources
-    }
-
     /// Changes the open services that `sources` have. `new` is their reading with the stored variables.
     fn amend(&mut self, sources: &Sources, new: &Stack) -> Result<(), StackError> {
         let declared = new.parts.services.iter().map(|service| &service.spec.annotations.name);
@@ -133,6 +125,20 @@ impl Update<'_> {
         }
         Ok(())
     }
+}
+
+/// The values of `changed` were stored after the release, and so win over its shell.
+pub(super) fn with_stored(sources: &Sources, stored: &Variables, changed: &BTreeSet<String>) -> Sources {
+    let mut sources = Sources { stored: stored.clone(), ..sources.clone() };
+    sources.shell.retain(|name, _| !changed.contains(name));
+    sources
+}
+
+pub(super) fn read(sources: &Sources) -> Result<Stack, StackError> {
+    read_again(sources).map_err(|problems| {
+        let problems = concealed(&problems.to_string(), &sources.stored);
+        StackError::Invalid(format!("the files of the release cannot be read with these variables\n{problems}"))
+    })
 }
 
 fn needs_apply(why: &str) -> StackError {

@@ -90,7 +90,7 @@ pub fn keep_secrets(wanted: &mut Wanted, present: &[ServiceSpec]) {
         }
     }
     // For the services that are created again.
-    let all: BTreeMap<_, _> = by_service.values().cloned().flatten().collect();
+    let all: BTreeMap<_, _> = by_service.values().flat_map(BTreeMap::clone).collect();
     for (name, spec) in &mut wanted.services {
         let newer = by_service.get(name).unwrap_or(&all);
         spec.rename_files(|kind, old| match kind {
