@@ -253,7 +253,8 @@ fn fields(of: &ItemStruct, types: &Structs) -> Vec<Field> {
             _ => word,
         })
     };
-    let shown = of.fields.iter().filter(|field| field.ident.is_some()).map(|field| {
+    let is_read = |field: &&syn::Field| field.ident.is_some() && attribute(&field.attrs, "serde").trim() != "skip";
+    let shown = of.fields.iter().filter(is_read).map(|field| {
         let (kind, object) = kind(&field.ty, types);
         Field { name: name(field), kind, note: comment(&field.attrs), object }
     });
