@@ -139,6 +139,10 @@ impl Network for ClusterNetwork {
         self.layer.apply(view).await.map_err(|error| ViewError(skep_proto::chain(&error)))
     }
 
+    fn silent_peers(&self) -> tokio::sync::watch::Receiver<BTreeSet<NodeId>> {
+        self.layer.silent_peers()
+    }
+
     async fn dead_hosts(&self, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let dead = self.layer.dead_hosts(nodes).await;
         dead.inspect_err(|error| tracing::debug!(%error, "cannot probe other hosts")).unwrap_or_default()

@@ -188,6 +188,7 @@ impl NodeServices {
             departure: None,
             boot: boot::number(&self.config.run_dir),
             listeners: Vec::new(),
+            networks: self.network.layer().host_networks().unwrap_or_default(),
         }
     }
 

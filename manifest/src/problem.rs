@@ -59,6 +59,8 @@ pub struct References {
     pub lacks_file: bool,
     /// The value names files of variables, which leave these empty.
     pub empty_in_files: BTreeSet<String>,
+    /// The value as the file has it, if Compose gives it another spelling.
+    pub respelt: Option<String>,
     /// Unset and without a default.
     unset: Vec<String>,
 }
@@ -208,6 +210,22 @@ impl Problems {
 
     pub fn references(&self) -> &BTreeMap<SourceLocation, References> {
         &self.references
+    }
+
+    /// Those of the variables that any value refers to.
+    pub fn referred(&self, variables: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let names: BTreeSet<_> = self.references.values().flat_map(|found| &found.set).collect();
+        let mut referred = variables.clone();
+        referred.retain(|name, _| names.contains(name));
+        referred
+    }
+
+    /// Replaces the values of stored variables in all messages by `${NAME}`.
+    pub fn conceal(&mut self, stored: &BTreeMap<String, String>) {
+        let stored = self.referred(stored);
+        for problem in self.problems.iter_mut().chain(&mut self.warnings) {
+            problem.message = skep_proto::model::stack::variables::concealed(&problem.message, &stored);
+        }
     }
 
     pub fn warn_not_built(&mut self, location: SourceLocation, message: impl Into<String>) {

@@ -289,6 +289,7 @@ impl Opened<'_> {
     /// The problems of all files.
     pub fn read(mut self, earlier: &[Object]) -> Result<Stack, Problems> {
         if self.project.is_incomplete {
+            self.problems.conceal(&self.options.stored);
             return Err(self.problems.into_error());
         }
         let files: Vec<String> = self.origins.values().cloned().collect();
@@ -325,6 +326,7 @@ impl Opened<'_> {
         if !self.is_made {
             check::stack(&parts, problems);
         }
+        problems.conceal(&self.options.stored);
         if problems.count() > 0 {
             return Err(self.problems.into_error());
         }

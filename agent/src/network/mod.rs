@@ -43,6 +43,11 @@ pub trait Network: Send + Sync + 'static {
     async fn dead_hosts(&self, _nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         BTreeSet::new()
     }
+
+    /// The peers that have missed the last of the node's occasional probes.
+    fn silent_peers(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        watch::channel(BTreeSet::new()).1
+    }
 }
 
 /// The network does not match the view.

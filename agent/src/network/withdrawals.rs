@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use skep_proto::model::session::StatusReport;
 use skep_proto::model::view::{EndpointView, NetworkView};
 use skep_proto::model::{NodeId, TaskId};
@@ -75,8 +76,9 @@ fn withdraw(view: &mut Arc<NetworkView>, task: TaskId, fault: Fault) {
     }
 }
 
-/// Probes the hosts of serving tasks while there is no session. A dead one is probed until it answers or the managers
-/// have withdrawn its tasks, which takes a new leader some time. Never returns.
+/// Probes the hosts of serving tasks: all while there is no session, and otherwise the silent ones, because the managers
+/// do not notice a cut link between two nodes. A dead one is probed until it answers or the managers have withdrawn its
+/// tasks, which takes a new leader some time. Never returns.
 pub async fn watch_hosts(
     own: NodeId,
     network: Arc<dyn Network>,
@@ -86,15 +88,20 @@ pub async fn watch_hosts(
 ) {
     let mut dead = BTreeSet::new();
     let mut pause = PAUSE;
+    let mut silent = network.silent_peers();
     loop {
         if dead.is_empty() {
-            _ = session.wait_for(|status| status.manager.is_none()).await;
+            tokio::select! {
+                () = session.wait_for(|status| status.manager.is_none()).map(drop) => {}
+                true = silent.wait_for(|peers| !peers.is_empty()).map(|found| found.is_ok()) => {}
+            }
         }
         tokio::time::sleep(pause).await;
         let view = desired.view();
         let is_alone = session.borrow().manager.is_none();
         let serving = view.endpoints.values().filter(|one| one.serving && one.service.is_some()).map(|one| one.node);
-        let hosts: BTreeSet<_> = serving.filter(|node| *node != own && (is_alone || dead.contains(node))).collect();
+        let doubted = &dead | &*silent.borrow();
+        let hosts: BTreeSet<_> = serving.filter(|node| *node != own && (is_alone || doubted.contains(node))).collect();
         pause = PAUSE + PAUSE_PER_HOST * hosts.len() as u32;
         let found = if hosts.is_empty() { hosts } else { network.dead_hosts(hosts).await };
         for node in found.difference(&dead) {

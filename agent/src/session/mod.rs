@@ -77,6 +77,8 @@ pub struct SessionStatus {
     pub key_known: Option<[u8; 32]>,
     /// The managers have refused this host as a copy of another node, and have not accepted it since.
     pub is_refused: bool,
+    /// A manager has refused this node as one that was removed from the cluster.
+    pub is_removed: bool,
     /// Why there is no session, for people; empty while there is one.
     pub error: String,
 }
@@ -228,6 +230,7 @@ impl Session {
             status.manager = None;
             status.error = self.dismissal.clone().unwrap_or(error);
             status.is_refused |= matches!(ended, Ended::Refused(_));
+            status.is_removed |= matches!(ended, Ended::Transport(TransportError::Removed));
         });
     }
 
@@ -256,6 +259,7 @@ impl Session {
             status.welcome = Some(welcome);
             status.error.clear();
             status.is_refused = false;
+            status.is_removed = false;
         });
         // Beside the rest, which waits for the disk.
         let heartbeats = send_heartbeats(link.to_manager.clone(), periods, Arc::clone(&self.deps.clock));

@@ -179,6 +179,12 @@ impl Desired {
         live.filter(|entry| services.contains(&entry.task.spec.service)).map(|entry| entry.task.id).collect()
     }
 
+    /// Whether the managers have ended all tasks of this node.
+    pub fn is_idle(&self) -> bool {
+        let is_over = |task: &AssignedTask| task.desired > TaskState::Running || task.observed.is_terminal();
+        self.assigned().tasks.values().all(|entry| entry.gone || is_over(&entry.task))
+    }
+
     /// The tasks of the service with that name that are to run on this node.
     pub fn tasks_named(&self, service: &str) -> Vec<TaskId> {
         let assigned = self.assigned();

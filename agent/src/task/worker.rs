@@ -168,6 +168,7 @@ impl Worker {
             self.status.host_ports.clone_from(&running.host_ports);
         }
         self.situation.containers = containers;
+        self.end_retries_if_due();
     }
 
     async fn prepare(&mut self) {

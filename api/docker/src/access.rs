@@ -82,8 +82,19 @@ const READABLE: [Readable; 41] = [
 /// Options of ps(1) that show no environment, and have the command in the last column.
 const PS_OPTIONS: [&str; 9] = ["", "-e", "-f", "-ef", "-A", "ax", "aux", "auxw", "auxww"];
 
-/// The routes of `inner` that a viewer may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    /// A program on the node. It reads all labels, because a proxy such as Traefik is configured by them.
+    Socket,
+    Token,
+}
+
+/// The routes of `inner` that a read-only socket serves.
 pub fn read_only(inner: Router) -> Router {
+    for_viewers(inner, Reader::Socket)
+}
+
+fn for_viewers(inner: Router, reader: Reader) -> Router {
     Router::new().fallback(move |mut request: Request| {
         let inner = inner.clone();
         request.extensions_mut().insert(Audience::Viewers);
@@ -98,7 +109,7 @@ pub fn read_only(inner: Router) -> Router {
                 }
             };
             match inner.oneshot(request).await {
-                Ok(response) => masked(response, answer),
+                Ok(response) => masked(response, answer, reader),
                 Err(never) => match never {},
             }
         }
@@ -138,11 +149,11 @@ fn route(method: &Method, path: &str) -> Option<Readable> {
 }
 
 /// The visible part of an answer.
-fn masked(response: Response, answer: &'static str) -> Response {
+fn masked(response: Response, answer: &'static str, reader: Reader) -> Response {
     let mut mask = match answer {
         TEXT => return response,
-        _ if response.status().is_success() => Mask::new(answer),
-        _ => Mask::new("Error"),
+        _ if response.status().is_success() => Mask::new(answer, reader),
+        _ => Mask::new("Error", reader),
     };
     let (mut head, body) = response.into_parts();
     head.headers.remove(CONTENT_LENGTH);

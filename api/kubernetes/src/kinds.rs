@@ -107,6 +107,7 @@ impl Kind {
                     | "Secret"
                     | "Lease"
                     | "IngressClass"
+                    | "PriorityClass"
                     | "NetworkPolicy"
                     | "ControllerRevision"
                     | "PodTemplate"
@@ -310,16 +311,7 @@ pub static KINDS: &[Kind] = &[
     row("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", GLOBAL, Class::Stored, &[], &[]),
     row("rbac.authorization.k8s.io", "v1", "rolebindings", "RoleBinding", NAMESPACED, Class::Stored, &[], &[]),
     row("rbac.authorization.k8s.io", "v1", "roles", "Role", NAMESPACED, Class::Stored, &[], &[]),
-    row(
-        "scheduling.k8s.io",
-        "v1",
-        "priorityclasses",
-        "PriorityClass",
-        GLOBAL,
-        Class::Kept("no pod makes way for another"),
-        &["pc"],
-        &[],
-    ),
+    row("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", GLOBAL, Class::Stored, &["pc"], &[]),
     row(
         "storage.k8s.io",
         "v1",

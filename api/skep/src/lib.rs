@@ -6,6 +6,7 @@
 
 mod backups;
 mod doctor;
+mod dry_runs;
 mod follows;
 mod gateway;
 mod history;
@@ -14,6 +15,7 @@ mod images;
 mod logins;
 mod old_client;
 mod previews;
+mod reconnect;
 mod removals;
 mod sent_files;
 mod services;
@@ -39,12 +41,14 @@ pub fn router(backend: Backend) -> Router {
     Router::new()
         .merge(backups::routes())
         .merge(doctor::routes())
+        .merge(dry_runs::routes())
         .merge(follows::routes())
         .merge(gateway::routes())
         .merge(history::routes())
         .merge(images::routes())
         .merge(logins::routes())
         .merge(previews::routes())
+        .merge(reconnect::routes())
         .merge(removals::routes())
         .merge(sent_files::routes())
         .merge(services::routes())

@@ -21,6 +21,8 @@ use crate::node::NodeServices;
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two reports that differ only in whom they blame. Each is an entry in the managers' log.
 const CULPRITS_INTERVAL: Duration = Duration::from_secs(20);
+/// The least change of the used memory that is reported, in points of a percentage, for the same reason.
+const MEMORY_STEP: u32 = 10;
 /// Between two checks of its listeners while a service waits for a port.
 const CONTESTED_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two checks of the node's volumes.
@@ -121,17 +123,22 @@ pub async fn health(
         }
         let engine = Arc::clone(&services.engine);
         let checked = skep_io::task::spawn_blocking(move || engine.check_resources());
-        let host::Resources { checks: resources, culprits, is_disk_full: disk_full } =
+        let host::Resources { checks: resources, culprits, is_disk_full: disk_full, used_memory_percent } =
             checked.await.unwrap_or_default();
         let flush = flushes.check().await;
         let validity = live.current().validity;
         let checks = kernel.iter().cloned().chain(resources).chain([flush, judge_certificate(validity, live.now())]);
         let problems = checks.filter_map(NodeProblem::of).chain(paths.borrow().clone()).collect();
+        let certificate_expires = validity.not_after;
+        let reported = describe.borrow().health.as_ref().map_or(0, |known| known.used_memory_percent);
+        let used_memory_percent =
+            if used_memory_percent.abs_diff(reported) < MEMORY_STEP { reported } else { used_memory_percent };
         let found =
-            NodeHealth { problems, disk_full, certificate_expires: validity.not_after, ..NodeHealth::default() };
+            NodeHealth { problems, disk_full, certificate_expires, used_memory_percent, ..NodeHealth::default() };
         let is_known = describe.borrow().health.as_ref().is_some_and(|known| {
             NodeProblem::are_same(&known.problems, &found.problems)
-                && (known.disk_full, known.certificate_expires) == (disk_full, validity.not_after)
+                && (known.disk_full, known.certificate_expires) == (disk_full, certificate_expires)
+                && known.used_memory_percent == used_memory_percent
         });
         if !is_known || (culprits != blamed.0 && blamed.1.elapsed() >= CULPRITS_INTERVAL) {
             blamed = (culprits, Instant::now());
@@ -153,8 +160,8 @@ fn judge_certificate(validity: Validity, now: Timestamp) -> Check {
     }
 }
 
-/// Reports the source addresses that other nodes may see of this node, and whether it has IPv6. Both may appear after
-/// the daemon has started.
+/// Reports the source addresses that other nodes may see of this node, whether it has IPv6, and the networks of its
+/// host. All may appear after the daemon has started.
 pub async fn addresses(
     services: Arc<NodeServices>,
     data_path: IpAddr,
@@ -164,6 +171,12 @@ pub async fn addresses(
     let links = LinkMonitor::open();
     loop {
         let addresses = services.network.announced(data_path).await;
+        let layer = services.network.layer().clone();
+        if let Ok(Ok(networks)) = skep_io::task::spawn_blocking(move || layer.host_networks()).await
+            && networks != describe.borrow().networks
+        {
+            describe.send_modify(|description| description.networks = networks);
+        }
         describe.send_if_modified(|description| {
             let differs = description.data_path != addresses;
             if differs {

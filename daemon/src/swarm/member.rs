@@ -175,10 +175,7 @@ impl Member {
     /// Makes a new node a voter. Its agent must report its release first: the leader admits no manager that would lower
     /// the cluster version.
     async fn join_managers(&self) -> anyhow::Result<()> {
-        let mut session = self.session.clone();
-        let opened = tokio::time::timeout(READY_TIMEOUT, session.wait_for(|status| status.manager.is_some()));
-        let is_open = matches!(opened.await, Ok(Ok(_)));
-        anyhow::ensure!(is_open, "this node has no session with the leader: {}", self.session.borrow().error);
+        self.wait_for_session().await?;
         self.role.promote(&self.role.saved().managers).await?;
         let manager = self.role.manager().context("the manager has started")?;
         manager.wait_until_ready(READY_TIMEOUT).await.context("the cluster did not accept this manager")
@@ -201,6 +198,24 @@ impl Member {
 
     pub fn saved(&self) -> SavedMembership {
         self.role.saved()
+    }
+
+    /// Whether this node is a worker that the cluster has removed after it had no task left.
+    pub fn is_retired(&self) -> bool {
+        self.session.borrow().is_removed
+            && self.saved().raft_id.is_none()
+            && self.agent.lock().as_ref().is_some_and(|agent| agent.desired().is_idle())
+    }
+
+    /// Fails with the session's last error.
+    pub fn wait_for_session(&self) -> impl Future<Output = anyhow::Result<()>> + use<> {
+        let mut session = self.session.clone();
+        async move {
+            let opened = tokio::time::timeout(READY_TIMEOUT, session.wait_for(|status| status.manager.is_some()));
+            let is_open = matches!(opened.await, Ok(Ok(_)));
+            anyhow::ensure!(is_open, "this node has no session with the leader: {}", session.borrow().error);
+            Ok(())
+        }
     }
 
     /// Saves which interfaces have the node's addresses.

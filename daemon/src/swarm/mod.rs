@@ -10,6 +10,7 @@ pub mod host;
 mod manager_role;
 mod member;
 mod own_manager;
+mod reconnect;
 pub mod saved;
 mod stand_down;
 
@@ -551,6 +552,10 @@ impl Swarm for NodeSwarm {
             return Err(ControlError::AlreadyInSwarm);
         }
         self.join_cluster(request).await
+    }
+
+    async fn reconnect(&self, managers: &[String]) -> Result<(), ControlError> {
+        self.add_managers(managers).await
     }
 
     async fn unlock(&self, key: &str) -> Result<(), ControlError> {

@@ -6,12 +6,16 @@
 //!
 //! A manager asks [the other members](skep_manager::membership::Membership::find_removal) before its agent starts, and
 //! then for as long as it runs.
+//!
+//! A worker that was removed without a task, as by `skep node retire`, leaves by itself. Its gateway and its published
+//! ports would otherwise accept visitors that they can no longer pass on.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use skep_agent::session::transport::TransportError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -41,12 +45,18 @@ impl NodeSwarm {
     pub async fn watch_removal(&self, stop: CancellationToken) {
         let mut asked_at = Instant::now();
         loop {
-            let has_others = self.manager().is_some_and(|manager| manager.raft().members().len() > 1);
+            let has_others = match self.manager() {
+                Some(manager) => manager.raft().members().len() > 1,
+                None => self.member.load().is_some(),
+            };
             let pause = if has_others { INTERVAL } else { IDLE_INTERVAL };
             if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
             }
-            let Some(manager) = self.manager() else { continue };
+            let Some(manager) = self.manager() else {
+                self.leave_if_retired().await;
+                continue;
+            };
             let membership = Arc::clone(manager.membership());
             let asker = Arc::downgrade(&manager);
             drop(manager);
@@ -62,6 +72,22 @@ impl NodeSwarm {
             if self.manager().is_some_and(|manager| Arc::downgrade(&manager).ptr_eq(&asker)) {
                 self.stand_down(Removed { by }).await;
             }
+        }
+    }
+
+    /// The node keeps an error until `swarm leave --force`, which operators are used to run after a removal.
+    async fn leave_if_retired(&self) {
+        let Ok(_held) = self.transition.try_lock() else { return };
+        let Some(member) = self.member.load_full().filter(|member| member.is_retired()) else { return };
+        tracing::info!("this node was removed from the cluster, and leaves it");
+        self.has_stood_down.store(true, Ordering::Release);
+        self.error.store(Some(Arc::new(TransportError::Removed.to_string())));
+        self.member.store(None);
+        member.stop().await;
+        self.host.stop_tasks().await;
+        self.disconnect().await;
+        if let Err(error) = self.remove_state() {
+            tracing::error!(error = skep_proto::chain(error.as_ref()), "cannot remove the cluster's files");
         }
     }
 

@@ -56,6 +56,14 @@ pub trait Swarm: Send + Sync + 'static {
     /// [`ControlError::AlreadyInSwarm`], [`ControlError::JoinRefused`].
     async fn join(&self, request: JoinRequest) -> Result<(), ControlError>;
 
+    /// Gives a worker further addresses of its managers, and waits for its session.
+    ///
+    /// # Errors
+    /// [`ControlError::NotInSwarm`]; [`ControlError::FailedPrecondition`] on a manager, and if no manager answers.
+    async fn reconnect(&self, _managers: &[String]) -> Result<(), ControlError> {
+        Err(ControlError::Unsupported("reconnecting".into()))
+    }
+
     /// Unlocks a locked manager with the unlock key.
     ///
     /// # Errors

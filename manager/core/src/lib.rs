@@ -28,4 +28,5 @@ pub mod store;
 pub mod trial;
 pub mod view;
 pub mod volumes;
+pub mod what_if;
 pub mod world;

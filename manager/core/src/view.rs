@@ -24,12 +24,15 @@ use skep_proto::model::{
 
 use crate::admission::review::{Review, review};
 use crate::orchestrator::in_place;
+use crate::orchestrator::rebalance::{self, Together};
 use crate::orchestrator::rollout::{self, Rollout};
 use crate::placement::distance::{self, CrowdedMember};
 use crate::placement::eviction::{MustMove, must_move};
 use crate::placement::filter::{suits, takes_tasks};
 use crate::placement::groups::{GroupFit, ServiceGroup};
 use crate::placement::holder::{self, HeldMember};
+use crate::placement::relations::{self, UnknownNeighbour};
+use crate::placement::spare_room::{self, Shortage};
 use crate::store::{DocumentChange, Reference, State, TaskRow, TasksRevision};
 
 /// One version of the cluster's state.
@@ -103,6 +106,18 @@ impl View {
     /// The members that run beside another one, and could run apart.
     pub fn crowded_members(&self) -> Vec<CrowdedMember> {
         distance::crowded(&self.0)
+    }
+
+    pub fn replicas_together(&self) -> Vec<Together> {
+        rebalance::together(&self.0)
+    }
+
+    pub fn shortage(&self) -> Option<Shortage> {
+        spare_room::worst(&self.0)
+    }
+
+    pub fn unknown_neighbours(&self) -> Vec<UnknownNeighbour> {
+        relations::unknown_neighbours(&self.0)
     }
 
     /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.

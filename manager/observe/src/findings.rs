@@ -16,11 +16,13 @@ mod limits;
 mod members;
 mod nodes;
 mod outage;
+mod overlaps;
 mod ownership;
 mod placement;
 mod ports;
 pub mod previews;
 mod protection;
+mod redundancy;
 #[cfg(test)]
 mod reference;
 pub(crate) mod releases;
@@ -62,6 +64,9 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     let mut found: Vec<Finding> = nodes::find_managers(overview).into_iter().collect();
     found.extend(nodes::find_nodes(overview));
     found.extend(health::find(overview));
+    found.extend(redundancy::no_spare_room(overview));
+    found.extend(overview.services.iter().filter_map(|service| redundancy::unknown_neighbour(overview, service)));
+    found.extend(overlaps::find(overview));
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
     found.extend(routes::find(overview, &found));
     found.extend(gateway::find(overview));

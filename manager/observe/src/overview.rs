@@ -116,6 +116,9 @@ pub struct Overview {
     /// The records of the current copies, by name.
     pub volumes: Vec<Arc<ClusterVolume>>,
     pub crowded: Vec<CrowdedMember>,
+    pub together: Vec<skep_core::orchestrator::rebalance::Together>,
+    pub unknown_neighbours: Vec<skep_core::placement::relations::UnknownNeighbour>,
+    pub shortage: Option<skep_core::placement::spare_room::Shortage>,
     /// By the name of the stack.
     pub exposures: Vec<Exposure>,
     /// The stacks whose last restore has failed.
@@ -389,6 +392,9 @@ impl Overview {
             networks,
             volumes,
             crowded: state.crowded_members(),
+            together: state.replicas_together(),
+            unknown_neighbours: state.unknown_neighbours(),
+            shortage: state.shortage(),
             exposures: Exposure::of_all(state),
             failed_restores: crate::findings::exposure::failed_restores(state),
             state_backups,
@@ -462,10 +468,12 @@ fn read_services(
         let known = known.get(&service.id).filter(|known| known.tasks.is_current(state, service.id));
         let tasks =
             known.map_or_else(|| Arc::new(Tasks::read(state, service.id, audience)), |known| known.tasks.clone());
+        // A global service counts only its live tasks, and has none between two attempts.
+        let is_wanted = counts.desired > 0 || service.spec.mode == ServiceMode::Global;
         let is_settled = made_at.is_some_and(|(now, ahead)| slots::is_settled(&tasks, now, ahead));
         let slots = match known.filter(|known| is_settled && known.counts == counts) {
             Some(known) => known.slots.clone(),
-            None => slots::of_service(&tasks, positions, counts.desired > 0, state.now(), state.ahead()).into(),
+            None => slots::of_service(&tasks, positions, is_wanted, state.now(), state.ahead()).into(),
         };
         let held = state.held_members(service.id);
         ServiceOverview { counts, tasks, held, condition: condition(&service, counts, &slots), slots, service }

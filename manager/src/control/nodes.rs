@@ -4,7 +4,7 @@ use std::sync::Arc;
 use skep_backend::swarm::{ManagerStatus, NodeStatus, NodeTls};
 use skep_core::volumes::{choice, moves};
 use skep_proto::ControlError;
-use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::labels::{FORCE_DRAIN_LABEL, LEAVE_VOLUMES_LABEL};
 use skep_proto::model::{Availability, Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
 
 use super::{Control, reachability, refusal};
@@ -57,6 +57,7 @@ impl Control {
             node.spec.clone_from(&spec);
             if found.spec.availability == Availability::Drain && spec.availability != Availability::Drain {
                 node.spec.annotations.labels.remove(LEAVE_VOLUMES_LABEL);
+                node.spec.annotations.labels.remove(FORCE_DRAIN_LABEL);
             }
             Ok(Some(Change::update(&node)))
         })

@@ -103,6 +103,10 @@ fn drop_what_is_new(description: &mut NodeDescription) {
     for report in &mut description.transfers {
         report.check = None;
     }
+    description.networks.clear();
+    if let Some(health) = &mut description.health {
+        health.used_memory_percent = 0;
+    }
 }
 
 /// Statuses as changes of the log, in groups that fit an entry. Statuses of tasks that were removed or are assigned to

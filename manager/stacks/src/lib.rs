@@ -62,6 +62,7 @@ pub use takeover::Takeovers;
 pub use unattended::Unattended;
 pub use values::amendment::Amendment;
 pub use values::change::{Existing, VariablesAnswer, VariablesOutcome, VariablesRequest};
+pub use values::conceal::without_stored_values;
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.
 pub const MAX_REQUEST_BYTES: usize = 128 << 20;

@@ -9,9 +9,11 @@ use skep_core::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
 use skep_core::view::View;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
+use skep_proto::model::stack::Stack;
 
 use crate::kept_images;
 use crate::release::{StoredRelease, replaced, upkeep};
+use crate::values::unreleased::{self, Upkeep};
 
 /// Plans the stacks that have releases.
 pub struct Releases;
@@ -24,6 +26,11 @@ impl StackPlanner for Releases {
             // With the id, since a sum of versions alone can repeat.
             let sum = sums.entry(document.namespace().to_owned()).or_default();
             *sum = sum.wrapping_add(document.meta.version.0).wrapping_add(document.id.0 as u64);
+        }
+        // The stack's own document has its variables.
+        for (stack, sum) in &mut sums {
+            let version = state.document(&Stack::path(stack)).map_or(0, |document| document.meta.version.0);
+            *sum = sum.wrapping_add(version);
         }
         sums
     }
@@ -42,6 +49,11 @@ impl StackPlanner for Releases {
             let (steps, next) = upkeep::plan(state, stack, now);
             actions = steps.into_iter().map(Action::from).collect();
             recheck_at = next;
+            match unreleased::plan(state, stack, now) {
+                Upkeep::Write(step) if actions.is_empty() => actions.push((*step).into()),
+                Upkeep::WaitUntil(at) => recheck_at = Some(at),
+                Upkeep::Write(_) | Upkeep::Done => {}
+            }
         }
         // An apply has pinned its images.
         StackPlan { actions, recheck_at, resolve: Resolve::Never }

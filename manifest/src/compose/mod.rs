@@ -5,6 +5,7 @@
 
 mod addresses;
 pub(crate) mod checkout;
+mod confidential;
 mod directives;
 pub mod dotenv;
 mod environment;
@@ -17,6 +18,7 @@ mod names;
 mod network;
 mod paths;
 mod protect;
+mod scalar;
 mod service;
 mod settings;
 mod traefik;
@@ -106,6 +108,7 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     }
     directives.protection = top.protect.and_then(|node| protect::read(node, problems));
     let files = files.used(scope, problems);
+    confidential::mark(&mut services, &problems.referred(&scope.options.stored));
     if !scope.options.is_swarm {
         directives.variables = Some(variables::used(top.services, &services, problems));
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use skep_proto::model::stack::wanted::variables::{Part, VariableUse};
+use skep_proto::model::stack::wanted::variables::{Part, Respelt, VariableUse};
 use skep_proto::text::decode;
 
 use super::dotenv;
@@ -137,6 +137,9 @@ pub(super) fn used(declared: &[Entry], services: &[StackService], problems: &Pro
                 used.unset.entry(name.clone()).or_default().insert((service.clone(), part(path)));
             }
             used.empty_in_files.extend(found.empty_in_files.iter().map(|name| (service.clone(), name.clone())));
+            if let (Some(written), Part::Environment(name)) = (found.respelt.clone(), part(path)) {
+                used.respelt.insert(Respelt { service: service.clone(), name, written });
+            }
             if found.lacks_file {
                 used.lacking_files.insert(service.clone());
             }

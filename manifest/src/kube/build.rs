@@ -206,6 +206,7 @@ impl Build<'_> {
             order: None,
             storage: None,
         };
+        spec.annotations.labels.extend(pod.placement_labels);
         self.complete(&mut spec, routes, &context, problems);
         for container in &mut spec.task.containers {
             container.registry_auth = pod.credentials.iter().find_map(|known| known.for_image(&container.image));

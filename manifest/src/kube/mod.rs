@@ -29,6 +29,7 @@ pub mod objects;
 mod pod;
 mod policy;
 mod ports;
+mod priority;
 pub mod quantity;
 mod selector;
 mod service;

@@ -25,6 +25,7 @@ pub struct Objects {
     claims: BTreeMap<(String, String), Claim>,
     /// The labels that skep's StorageClasses give to volumes, by name.
     pub classes: BTreeMap<String, Labels>,
+    pub priority_classes: super::priority::PriorityClasses,
     pub known: ClusterContext,
     /// `automountServiceAccountToken` of the service accounts that set it, by namespace and name.
     pub automounts: BTreeMap<(String, String), bool>,
@@ -59,14 +60,13 @@ const NEEDS_SUBNET: &str = "it needs a free subnet for pods in the cluster's add
 const GRANTS: &str = "rights are granted with kubectl or Helm";
 
 /// Kinds that are ignored, and why.
-const IGNORED: [(&str, &str); 12] = [
+const IGNORED: [(&str, &str); 11] = [
     ("ServiceAccount", NEEDS_SUBNET),
     ("Role", GRANTS),
     ("RoleBinding", GRANTS),
     ("ClusterRole", GRANTS),
     ("ClusterRoleBinding", GRANTS),
     ("PodDisruptionBudget", "update_config and drain decide how many tasks stop at a time"),
-    ("PriorityClass", "no task is ended to make room for another"),
     ("StorageClass", "only a class with the provisioner skep has an effect"),
     ("PersistentVolume", "volumes are made by the node that needs them: use hostPath for an existing path"),
     ("LimitRange", "set resources of the containers"),
@@ -153,6 +153,7 @@ impl Objects {
                 let spec = super::pod::check_persistent_volume(node, problems);
                 self.persistent_volumes.extend(spec.map(|spec| (meta.name, spec)));
             }
+            "PriorityClass" => self.priority_classes.read(node, problems),
             "StorageClass" if word("provisioner") == PROVISIONER => {
                 self.expect(&version, "storage.k8s.io/v1", node, problems);
                 let meta = meta::read(metadata, location, true, problems);

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 
 use super::task::Placement;
 use super::{Node, NodeRole};
+use crate::labels::POOL_LABEL;
 use crate::platform::is_same_architecture;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -89,6 +90,15 @@ impl Placement {
 }
 
 impl Constraint {
+    /// Whether it is about the node's pool, or names one node. Either admits a task to a pool.
+    pub fn asks_for_pool(&self) -> bool {
+        match &self.key {
+            Key::Label(name) => name == POOL_LABEL,
+            Key::Id | Key::Hostname => self.is_equal,
+            Key::Ip | Key::Role | Key::Os | Key::Arch | Key::EngineLabel(_) => false,
+        }
+    }
+
     /// Whether a node satisfies the constraint. A label that a node lacks is unequal to every value.
     pub fn matches(&self, node: &Node) -> bool {
         let same = |text: &str| text.eq_ignore_ascii_case(&self.value);

@@ -42,6 +42,7 @@ mod merge;
 pub mod mount_source;
 pub mod network;
 pub mod node;
+pub mod planned_move;
 pub mod pod;
 pub mod pre_deploy;
 pub mod protection;

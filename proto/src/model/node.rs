@@ -174,6 +174,8 @@ pub struct NodeDescription {
     pub departure: Option<Departure>,
     /// A random number that each boot of the machine changes; 0 if unknown. Stored since cluster version 17.
     pub boot: u64,
+    /// The networks and name servers of its host, which an overlay must not hide. Stored since cluster version 18.
+    pub networks: Vec<ipnet::IpNet>,
 }
 
 /// A planned stop that a node has announced.
@@ -199,6 +201,8 @@ pub struct NodeHealth {
     pub unready: Vec<TaskId>,
     /// The node is down, but its host answers through the tunnel: its tasks probably run, and keep their traffic.
     pub host_answers: bool,
+    /// The share of its memory that containers hold, within ten points. Stored since cluster version 18.
+    pub used_memory_percent: u32,
 }
 
 /// A check of `skep doctor` that did not pass.

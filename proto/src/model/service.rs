@@ -124,6 +124,11 @@ impl UpdateConfig {
         Self { failure_action: FailureAction::Rollback, monitor: Duration::from_secs(10), order, ..Self::default() }
     }
 
+    /// The number of slots that may be out of service at a time.
+    pub fn width(&self) -> u64 {
+        if self.parallelism == 0 { u64::MAX } else { self.parallelism }
+    }
+
     /// Whether these are the settings that `skep apply` gives a service whose file has none.
     pub fn is_of_apply(&self) -> bool {
         let Self { awaited_ports, awaited_pages, .. } = self.clone();

@@ -87,6 +87,11 @@ pub fn is_confidential(key: &str) -> bool {
         || find(key).is_some_and(|setting| setting.key == crate::labels::ROUTE_REQUEST_HEADERS_LABEL)
 }
 
+/// Whether `listed`, the value of an object's [`CONFIDENTIAL_LABEL`](crate::labels::CONFIDENTIAL_LABEL), has the key.
+pub fn is_listed_as_confidential(key: &str, listed: &str) -> bool {
+    listed.split(',').any(|own| own.trim() == key)
+}
+
 /// The row of a key. An option of a named route has the row of that option.
 pub fn find(key: &str) -> Option<&'static Setting> {
     let exact = |key: &str| TABLE.iter().find(|setting| setting.key == key);

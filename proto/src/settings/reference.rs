@@ -209,6 +209,7 @@ fn scalar(setting: &Setting) -> Value {
     let mut schema = match setting.kind {
         Type::Flag => json!({"type": ["boolean", "string", "integer"]}),
         Type::Number(least, most) => json!({"type": ["integer", "string"], "minimum": least, "maximum": most}),
+        Type::Integer => json!({"type": ["integer", "string"]}),
         Type::Percent => json!({"type": ["integer", "string"], "minimum": 0, "maximum": 100}),
         Type::Choice(words) if words.iter().all(|word| word.parse::<u16>().is_ok()) => {
             json!({"type": ["integer", "string"]})

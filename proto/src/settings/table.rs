@@ -7,8 +7,8 @@ use super::Object::{
     KubernetesService, Network, Node, PodTemplate, SecretOrConfig, Service, Volume, Workload,
 };
 use super::Type::{
-    Choice, Cpu, Filter, Flag, Mapping, Memory, Networks, Number, Percent, Routes, Schedule, Seconds, Secret, Size,
-    Steps, Text, Url,
+    Choice, Cpu, Filter, Flag, Integer, Mapping, Memory, Networks, Number, Percent, Routes, Schedule, Seconds, Secret,
+    Size, Steps, Text, Url,
 };
 use super::{Setting, Type, Writer};
 use crate::model::route::filters::Syntax;
@@ -190,8 +190,22 @@ table! {
     REACHABLE_LABEL = "skep.reachable", [Service], Choice(&["healthy", "started"]), "healthy", Stack,
         "With `started`, the service's name and published ports lead to tasks that are not ready, as long as no task \
          is ready. `started` is the default for services that restart in place";
+    CONFIDENTIAL_LABEL = "skep.confidential", [Service, Container], Text("keys of labels, separated by commas"), "",
+        Stack, "The labels whose values only admins see; an apply adds those that have the value of a stored variable";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,
         "Moves running tasks so that they are spread over the nodes";
+    PRIORITY_LABEL = "skep.priority", [Service], Integer, "0", Admin,
+        "Scarce room goes to the service with the higher number, which may displace tasks of lower ones";
+    DISPLACE_LABEL = "skep.displace", [Service], Flag, "true", Stack,
+        "Whether the service's priority may displace tasks; otherwise its own tasks wait for room";
+    BESIDE_LABEL = "skep.beside", [Service], Text("names of services, with commas"), "", Stack,
+        "A new task goes only to a node that has a task of each of these services";
+    APART_LABEL = "skep.apart", [Service], Text("names of services, with commas"), "", Stack,
+        "A new task goes to no node that has a task of one of these services";
+    MAX_SKEW_LABEL = "skep.max-skew", [Service], Number(1, 1_000_000), "", Stack,
+        "A task waits rather than give a zone of the first spread preference more than so many tasks above another";
+    PLACEMENT_LABEL = "skep.placement", [Service], Choice(&["spread", "pack"]), "spread", Stack,
+        "With `pack`, tasks go to the fullest node that has room, and not to the emptiest; replicas still stay apart";
     KEEP_LOGS_LABEL = "skep.keep-logs", [Service], seconds(0, 365 * DAY), "", Stack,
         "How long nodes keep the logs and failures of the service's tasks; it overrides the daemon's `--keep-logs`, \
          and `0s` keeps none";
@@ -242,6 +256,11 @@ table! {
         "The additional privileges that tasks may have on the node; `skep node policy` sets it";
     LEAVE_VOLUMES_LABEL = "io.skep.leave-volumes", [Node], ANY, "", Admin,
         "A drain leaves the volumes on the node; the label is removed when the drain ends";
+    FORCE_DRAIN_LABEL = "io.skep.force-drain", [Node], ANY, "", Admin,
+        "A drain stops the node's tasks at once, also those that have no other place; the label is removed when the \
+         drain ends";
+    POOL_LABEL = "skep.pool", [Node], Text("a name"), "", Admin,
+        "The node takes only tasks whose constraints name this label, or the node itself";
     TAINT_LABEL = "io.skep.taint.EFFECT/KEY", [Node], ANY, "", Admin,
         "A taint with its value; `kubectl taint` sets it";
     SSH_LABEL = "skep.ssh", [Node], Text("a destination of ssh"), "", Admin,

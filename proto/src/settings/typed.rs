@@ -32,7 +32,7 @@ impl Type {
         };
         Some(match self {
             Self::Flag => parse_flag(text).or_else(|| ["0", "1"].contains(&text).then_some(text == "1"))?.to_string(),
-            Self::Number(..) => text.to_owned(),
+            Self::Number(..) | Self::Integer => text.to_owned(),
             Self::Percent => text.trim_suffix('%').trim_end().to_owned(),
             Self::Seconds => parse_typed_duration(text).filter(|time| time.subsec_nanos() == 0)?.as_secs().to_string(),
             Self::Duration(..) => format_duration(parse_typed_duration(text)?),

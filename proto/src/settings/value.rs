@@ -14,6 +14,8 @@ use crate::units::{format_duration, parse_duration, parse_size};
 pub enum Type {
     Flag,
     Number(u64, u64),
+    /// With a sign, in 32 bits.
+    Integer,
     Percent,
     Seconds,
     Duration(Duration, Duration),
@@ -67,6 +69,7 @@ impl Type {
         match self {
             Self::Flag => text.parse().ok().map(Value::Flag),
             Self::Number(least, most) => number(text, least, most).map(Value::Number),
+            Self::Integer => text.parse::<i32>().is_ok().then_some(Value::Text(text)),
             Self::Percent => number(text, 0, 100).map(Value::Number),
             Self::Seconds => number(text, 0, u32::MAX.into()).map(Duration::from_secs).map(Value::Duration),
             Self::Duration(least, most) => {
@@ -107,6 +110,7 @@ impl fmt::Display for Type {
         match *self {
             Self::Flag => f.write_str("true or false"),
             Self::Number(least, most) => write!(f, "a number from {least} to {most}"),
+            Self::Integer => f.write_str("a whole number like 1000 or -10"),
             Self::Percent => f.write_str("a percentage from 0 to 100"),
             Self::Seconds => f.write_str("a number of seconds, or a duration"),
             Self::Duration(least, most) => {

@@ -18,7 +18,7 @@ pub const LIMIT: Duration = Duration::from_secs(600);
 /// Time between two looks at the cluster, or four times that of the last look: looking costs CPU time too.
 const POLL: Duration = Duration::from_millis(50);
 /// Clients that create stacks at the same time.
-const CLIENTS: usize = 16;
+pub const CLIENTS: usize = 16;
 const IMAGE: &str = "skep/whoami:latest";
 /// The default range has addresses for 4,063 nodes.
 const INFRA: &str = "--daemon-arg=--infra-subnet=240.0.0.0/8";

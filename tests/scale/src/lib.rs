@@ -6,6 +6,7 @@ mod dashboard;
 mod fleet;
 mod light;
 mod node;
+pub mod placement;
 mod real_node;
 mod sockets;
 mod stopwatch;

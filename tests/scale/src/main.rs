@@ -1,4 +1,5 @@
 //! `skep-scale [NODES [MANAGERS [TASKS]]]`, as root, with `SKEP`, `SKEP_SHIM` and `DOCKER` as `tests/scripts/scale` sets them.
+//! `skep-scale placement NODES` is the comparison of `tests/scripts/bench-placement`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,6 +15,11 @@ const MOST: u16 = 16_000;
 fn main() -> anyhow::Result<ExitCode> {
     let filter = EnvFilter::from_env("SKEP_SCALE_LOG");
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    if std::env::args().nth(1).is_some_and(|word| word == "placement") {
+        let nodes = std::env::args().nth(2).and_then(|text| text.parse().ok()).context("the number of nodes")?;
+        skep_scale::placement::compare(nodes)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut numbers =
         std::env::args().skip(1).map(|text| text.parse::<u16>().with_context(|| format!("not a number: {text}")));
     let nodes = numbers.next().transpose()?.unwrap_or(1000);

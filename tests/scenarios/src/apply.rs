@@ -88,8 +88,8 @@ impl Shell {
     }
 
     /// `skep env set` and `unset`.
-    pub async fn change_variable(&self, name: &str, value: Option<&str>) -> anyhow::Result<Output> {
-        let mut request = VariablesRequest::default();
+    pub async fn change_variable(&self, name: &str, value: Option<&str>, no_release: bool) -> anyhow::Result<Output> {
+        let mut request = VariablesRequest { no_release, ..VariablesRequest::default() };
         if let Some(value) = value {
             request.set.insert(name.into(), Confidential(value.into()));
         } else {

@@ -186,11 +186,11 @@ impl Shell {
             ["skep", "stack", "deploy", ref rest @ ..] => self.apply(Source::Swarm(variables), flags(rest)?).await?,
             ["skep", "stack", "rollback", ref rest @ ..] => self.roll_back(flags(rest)?).await?,
             ["git", "push", ref rest @ ..] => self.apply(Source::Commit, flags(rest)?).await?,
-            ["skep", "env", "set", variable] => {
+            ["skep", "env", "set", variable] | ["skep", "env", "set", "--no-release", variable] => {
                 let (name, value) = variable.split_once('=').context("write NAME=VALUE")?;
-                self.change_variable(name, Some(value)).await?
+                self.change_variable(name, Some(value), words.contains(&"--no-release")).await?
             }
-            ["skep", "env", "unset", name] => self.change_variable(name, None).await?,
+            ["skep", "env", "unset", name] => self.change_variable(name, None, false).await?,
             ["skep", "preview", "set", ref rest @ ..] => self.configure_previews(rest).await?,
             ["skep", "preview", "ls"] => self.previews()?,
             ["verdict"] => self.verdict(None, Duration::from_hours(1)).await?,

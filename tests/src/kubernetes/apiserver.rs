@@ -83,6 +83,18 @@ impl Apiserver {
         self.spawn(&self.programs.join("kube-controller-manager"), &format!("{options} --controllers {controllers}"))
     }
 
+    /// Starts kube-scheduler, without a limit on its requests that it could reach.
+    ///
+    /// # Errors
+    /// When it cannot be started.
+    pub fn schedule(&mut self) -> anyhow::Result<()> {
+        let options = "--kubeconfig kubeconfig --leader-elect=false --secure-port 0";
+        self.spawn(
+            &self.programs.join("kube-scheduler"),
+            &format!("{options} --kube-api-qps 100000 --kube-api-burst 100000"),
+        )
+    }
+
     pub fn pids(&self) -> Vec<u64> {
         self.processes.iter().map(|process| process.id().into()).collect()
     }

@@ -22,6 +22,7 @@ mod client;
 mod client_only;
 mod clients;
 mod cloned_node;
+mod coming_and_going;
 mod compose;
 mod compose_habits;
 mod connect;

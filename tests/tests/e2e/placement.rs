@@ -44,6 +44,7 @@ fn preferences_constraints_and_resources_place_tasks_and_say_why_they_cannot() {
     tasks_are_spread_over_zones_before_nodes(&lab);
     constraints_hold_for_every_property_of_a_node(&lab);
     each_task_sees_its_assigned_resources(&lab);
+    only_a_forced_drain_stops_a_task_without_another_place(&lab);
     tasks_move_on_request(&lab);
 }
 
@@ -126,11 +127,27 @@ fn each_task_sees_its_assigned_resources(lab: &Lab) {
     remove(lab, "gpus");
 }
 
+fn only_a_forced_drain_stops_a_task_without_another_place(lab: &Lab) {
+    create(lab, "only", &["--constraint", "node.labels.zone==b"]);
+    lab.wait_for_running("m1", "only", 1);
+    let planned = lab.skep("m1", "node drain --dry-run w2").unwrap_err().to_string();
+    assert!(planned.contains("not all tasks could leave w2"), "{planned}");
+    let refusal = lab.skep("m1", "node drain w2 --wait").unwrap_err().to_string();
+    assert!(refusal.contains("only.1: no suitable node") && refusal.contains("--force w2"), "{refusal}");
+    assert_eq!(lab.running("m1", "only").len(), 1);
+    lab.skep("m1", "node drain --force w2 --wait").unwrap();
+    assert_eq!(lab.running("m1", "only").len(), 0);
+    remove(lab, "only");
+    lab.skep("m1", "node activate w2").unwrap();
+}
+
 fn tasks_move_on_request(lab: &Lab) {
     lab.skep("m1", "node drain w2 --wait").unwrap();
     create(lab, "web", &["--replicas", "6", "--update-order", "start-first"]);
     wait_for_spread(lab, "web", &[("m1", 3), ("w1", 3)]);
     lab.skep("m1", "node activate w2").unwrap();
+    let planned = lab.skep("m1", "service rebalance --dry-run web").unwrap();
+    assert_eq!(planned.matches("moves to w2").count(), 2, "{planned}");
     lab.skep("m1", "service rebalance web").unwrap();
     wait_for_spread(lab, "web", &[("m1", 2), ("w1", 2), ("w2", 2)]);
     let labels = lab.docker("m1", "service inspect --format '{{json .Spec.Labels}}' web").unwrap();

@@ -31,6 +31,8 @@ pub struct Resources {
     pub culprits: Vec<String>,
     /// A disk has no room for another container.
     pub is_disk_full: bool,
+    /// The share of the machine's memory that containers hold.
+    pub used_memory_percent: u32,
 }
 
 impl NodeEngine {
@@ -41,7 +43,11 @@ impl NodeEngine {
         let mut found = Resources::default();
         disk::check(root, |dir| self.inner.disk_users.of(dir, || self.written_folders()), &mut found);
         match containers.budget_use() {
-            Ok(used) => budget::check(&used, || containers.consumers(), &mut found),
+            Ok(used) => {
+                budget::check(&used, || containers.consumers(), &mut found);
+                let percent = used.memory.containers.held.saturating_mul(100) / used.memory.total.max(1);
+                found.used_memory_percent = u32::try_from(percent).unwrap_or(u32::MAX).min(100);
+            }
             Err(error) => {
                 found.checks.push(Check::warning("memory", format!("it cannot be read: {error}"), "mount /proc"))
             }

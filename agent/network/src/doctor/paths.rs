@@ -60,6 +60,12 @@ impl Paths {
         all.into_iter().take(PER_ROUND).map(|(_, peer)| peer).collect()
     }
 
+    /// The peers whose last probe was lost.
+    pub fn silent(&self) -> BTreeSet<NodeId> {
+        let lost = self.suspects.iter().filter(|(_, suspect)| matches!(suspect.probe, Probe::Lost { .. }));
+        lost.map(|(peer, _)| *peer).collect()
+    }
+
     pub fn record(&mut self, peer: NodeId, probe: Probe, now: Instant) {
         let same = self.suspects.remove(&peer).filter(|suspect| suspect.probe == probe);
         match probe {

@@ -106,6 +106,7 @@ struct Inner {
     firewalls: Mutex<Firewalls>,
     sockets: Mutex<listeners::HostSockets>,
     paths: Mutex<crate::doctor::paths::Paths>,
+    silent_peers: tokio::sync::watch::Sender<BTreeSet<NodeId>>,
     /// The kernel has refused the rules of the relay.
     lacks_relay: AtomicBool,
 }
@@ -186,6 +187,19 @@ impl NodeNetwork {
     /// A free address pool for the networks of a new cluster.
     pub fn free_pool(&self) -> Result<IpNet, NetworkError> {
         Ok(plan::ranges::pool(&self.inner.taken()?))
+    }
+
+    /// The networks of this host that no overlay should hide. Blocks.
+    ///
+    /// # Errors
+    /// If the kernel's addresses or routes cannot be read.
+    pub fn host_networks(&self) -> Result<Vec<IpNet>, NetworkError> {
+        Ok(plan::ranges::reported(&node::ranges::uses(&self.inner.config, &self.inner.netns)?))
+    }
+
+    /// The peers whose last regular probe was lost.
+    pub fn silent_peers(&self) -> tokio::sync::watch::Receiver<BTreeSet<NodeId>> {
+        self.inner.silent_peers.subscribe()
     }
 
     /// The view that is applied on this node.

@@ -83,6 +83,7 @@ pub fn recover(
         applying: AsyncMutex::new(()),
         sockets: Mutex::default(),
         paths: Mutex::default(),
+        silent_peers: tokio::sync::watch::Sender::default(),
         lacks_relay: AtomicBool::new(false),
         needs_full_apply: AtomicBool::new(false),
         stale_sandboxes_removed: AtomicBool::new(false),

@@ -12,6 +12,11 @@ const MIN_ROUTE_PREFIX: u8 = 8;
 /// The smallest useful part of a pool: 256 networks.
 const MAX_POOL_PREFIX: u8 = 16;
 
+/// Shortest prefix of a route that is reported. A cloud's route to all of 10.0.0.0/8 says nothing about what is used.
+const MIN_REPORTED_PREFIX: u8 = 16;
+/// Ranges that a node reports. They are stored in the managers' log.
+const MAX_REPORTED: usize = 64;
+
 /// Addresses in use on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressUse {
@@ -84,6 +89,24 @@ pub fn pool(uses: &[AddressUse]) -> IpNet {
         parts.into_iter().find(|part| uses.iter().all(|other| !overlap(&(*part).into(), &other.range)))
     });
     parts.unwrap_or(whole).into()
+}
+
+/// The ranges that the managers keep overlays away from, those of links first.
+pub fn reported(uses: &[AddressUse]) -> Vec<IpNet> {
+    let is_local = |address: IpAddr| match address {
+        IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local() || address.is_multicast(),
+    };
+    let mut ranges = Vec::new();
+    for AddressUse { range, is_route, .. } in uses {
+        let is_vague = *is_route && range.prefix_len() < MIN_REPORTED_PREFIX;
+        let is_covered = ranges.iter().any(|known: &IpNet| known.contains(range));
+        if !is_vague && !is_covered && !is_local(range.addr()) && ranges.len() < MAX_REPORTED {
+            ranges.push(*range);
+        }
+    }
+    ranges.sort_unstable();
+    ranges
 }
 
 /// Name servers of the host, which containers reach through it.

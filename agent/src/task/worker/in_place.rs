@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use skep_io::backoff::Backoff;
 use skep_proto::model::status::{ContainerRun, PodContainerState, PodStatus, Reason, TaskPhase};
+use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{HealthStatus, TaskStatus, Timestamp};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -22,6 +23,9 @@ use crate::task::step::{self, Goal, Ports, Situation, TaskStep};
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 const GOOD_RUN: Duration = Duration::from_secs(10);
+/// For how long after a boot a container without a restart policy is restarted if it fails, because its database may
+/// still recover. The managers do the same after a failover.
+const RETRY_FOR: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub(super) struct Runs {
@@ -38,6 +42,8 @@ pub(super) struct Runs {
     due: Option<Instant>,
     /// Since when it waits for its dependencies after a boot.
     ordered_since: Option<Instant>,
+    /// See [`RETRY_FOR`].
+    retried_until: Option<Instant>,
     /// What keeps it from starting.
     obstacle: Option<Reason>,
     published: Option<(PodStatus, Option<Reason>)>,
@@ -165,9 +171,28 @@ impl Worker {
             if cause != Cause::Exited {
                 self.runs.last = None;
             }
+            if cause == Cause::Reboot {
+                self.begin_retries();
+            }
             self.start_again().await;
         }
         self.observe().await;
+    }
+
+    fn begin_retries(&mut self) {
+        if let Some(policy) = &mut self.situation.in_place
+            && policy.condition == RestartCondition::None
+        {
+            policy.condition = RestartCondition::OnFailure;
+            self.runs.retried_until = Some(Instant::now() + RETRY_FOR);
+        }
+    }
+
+    /// Returns to the task's own policy once the retries after a boot are over.
+    pub(super) fn end_retries_if_due(&mut self) {
+        if self.runs.retried_until.take_if(|until| *until <= Instant::now()).is_some() {
+            self.situation.in_place.clone_from(&self.unit.spec.task.restart);
+        }
     }
 
     /// `false` if something else must happen first.

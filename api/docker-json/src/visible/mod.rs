@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `Name` | texts, numbers and booleans, but no objects |
 //! | `Name:TYPE`, `Name:%TYPE` | the fields of that type; a mapping of such objects |
-//! | `Name:@labels` | a mapping of texts, without those that repeat a manifest, and without commands and request headers |
+//! | `Name:@labels` | a mapping of texts, without those that repeat a manifest, and without confidential values |
 //! | `Name:@keys` | a mapping without its values |
 //! | `Name:@names` | `NAME=VALUE` without the value |
 //! | `Name:@program` | the first word of a command |
@@ -23,9 +23,10 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
+use skep_proto::labels::CONFIDENTIAL_LABEL;
 pub use skep_proto::labels::REVISION_LABEL;
 use skep_proto::model::status::Reason;
-use skep_proto::settings::is_confidential;
+use skep_proto::settings::{is_confidential, is_listed_as_confidential};
 
 /// In place of a value.
 pub const HIDDEN: &str = "(hidden)";
@@ -45,6 +46,18 @@ static TYPES: LazyLock<HashMap<&str, HashMap<&str, &str>>> = LazyLock::new(|| {
 /// The visible part of a value; `rule` is a type, or one of the table above.
 pub fn show(rule: &str, value: Value) -> Value {
     apply(rule, value).unwrap_or_default()
+}
+
+/// Makes [`show`] keep the labels that an object lists as confidential.
+pub fn unmark_labels(value: &mut Value) {
+    match value {
+        Value::Object(members) => {
+            members.remove(CONFIDENTIAL_LABEL);
+            members.values_mut().for_each(unmark_labels);
+        }
+        Value::Array(items) => items.iter_mut().for_each(unmark_labels),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
 }
 
 /// Whether `show` knows the rule.
@@ -91,6 +104,7 @@ fn shortened<'a>(rule: &str, text: &'a str) -> Option<&'a str> {
 fn object(rule: &str, members: Map<String, Value>) -> Option<Map<String, Value>> {
     let is_revision = members.get("Labels").is_some_and(|labels| labels.get(REVISION_LABEL).is_some());
     let reason = members.get("Reason").cloned().and_then(reason_for_viewers);
+    let confidential = members.get(CONFIDENTIAL_LABEL).and_then(Value::as_str).unwrap_or_default().to_owned();
     let members = members.into_iter();
     let each = |rule: &str, (key, value): (String, Value)| match rule {
         "@error" => Some((key, reason.as_ref()?.to_string().into())),
@@ -98,7 +112,8 @@ fn object(rule: &str, members: Map<String, Value>) -> Option<Map<String, Value>>
     };
     Some(match (rule, rule.strip_prefix('%')) {
         ("@labels", _) => {
-            let rule_of = |key: &str| if is_confidential(key) { "@hidden" } else { "" };
+            let is_hidden = |key: &str| is_confidential(key) || is_listed_as_confidential(key, &confidential);
+            let rule_of = |key: &str| if is_hidden(key) { "@hidden" } else { "" };
             members.filter(|(key, _)| key != LAST_APPLIED).filter_map(|label| each(rule_of(&label.0), label)).collect()
         }
         ("@keys", _) => members.filter_map(|member| each("@hidden", member)).collect(),

@@ -5,8 +5,11 @@
 use bytes::Bytes;
 use skep_docker_json::visible;
 
+use super::Reader;
+
 pub struct Mask {
     rule: &'static str,
+    reader: Reader,
     /// The outermost object so far.
     object: Vec<u8>,
     /// Open braces.
@@ -16,8 +19,8 @@ pub struct Mask {
 }
 
 impl Mask {
-    pub fn new(rule: &'static str) -> Self {
-        Self { rule, object: Vec::new(), depth: 0, is_in_string: false, is_escaped: false }
+    pub fn new(rule: &'static str, reader: Reader) -> Self {
+        Self { rule, reader, object: Vec::new(), depth: 0, is_in_string: false, is_escaped: false }
     }
 
     /// The visible part of the objects that end in the next part of the text.
@@ -41,7 +44,10 @@ impl Mask {
                 _ => {}
             }
             if self.depth == 0 {
-                let object = serde_json::from_slice(&self.object).unwrap_or_default();
+                let mut object = serde_json::from_slice(&self.object).unwrap_or_default();
+                if self.reader == Reader::Socket {
+                    visible::unmark_labels(&mut object);
+                }
                 out.extend(visible::show(self.rule, object).to_string().into_bytes());
                 self.object.clear();
             }
@@ -55,11 +61,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_program_on_the_socket_reads_a_confidential_label() {
+        let text = br#"{"Labels":{"a":"secret","b":"plain","skep.confidential":"a"}}"#;
+        let shown = |reader| String::from_utf8(Mask::new("ServiceSpec", reader).apply(text).to_vec()).unwrap();
+        assert_eq!(shown(Reader::Token), r#"{"Labels":{"a":"(hidden)","b":"plain","skep.confidential":"a"}}"#);
+        assert_eq!(shown(Reader::Socket), r#"{"Labels":{"a":"secret","b":"plain"}}"#);
+    }
+
+    #[test]
     fn objects_are_reduced_however_the_text_is_cut() {
         let text = "[{\"Env\": [\"A=1\",\"B=x\\\"}y\\\\\"],\"Later\":{\"a\":1}},{\"User\":\"}\"}]\n{\"Cmd\":[\"a\"]}\n";
         let wanted = "[{\"Env\":[\"A=\",\"B=\"]},{\"User\":\"}\"}]\n{\"Cmd\":[\"(hidden)\"]}\n";
         for size in [1, 2, 3, 7, 1000] {
-            let mut mask = Mask::new("RunConfig");
+            let mut mask = Mask::new("RunConfig", Reader::Token);
             let found: Vec<u8> = text.as_bytes().chunks(size).flat_map(|part| mask.apply(part).to_vec()).collect();
             assert_eq!(String::from_utf8_lossy(&found), wanted, "{size}");
         }

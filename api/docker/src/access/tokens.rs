@@ -12,7 +12,7 @@ use skep_proto::model::role::Role;
 use skep_stack::StackLimit;
 use tower::ServiceExt;
 
-use super::{limited, read_only};
+use super::{Reader, for_viewers, limited};
 use crate::api_version::split_version;
 use crate::closable::Closer;
 use crate::error::ApiError;
@@ -30,7 +30,7 @@ const UNVERSIONED: &str = "_ping skep auth build commit configs containers distr
 
 /// Serves `api` as far as a request's token allows, and `pages` at the paths that are not the API's.
 pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
-    let viewers = read_only(api.clone());
+    let viewers = for_viewers(api.clone(), Reader::Token);
     Router::new().fallback(move |request: Request| {
         let api = api.clone();
         let viewers = viewers.clone();

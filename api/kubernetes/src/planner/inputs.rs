@@ -115,7 +115,8 @@ impl<'a> Inputs<'a> {
         let replaced = stored.clone().find(|(_, manifest)| is_replaced(manifest)).and_then(|(document, _)| document);
         let kept = stored.filter(|(_, manifest)| !is_replaced(manifest));
         let all: Vec<_> = kept.chain(other.as_ref().map(|other| (replaced, other))).collect();
-        let shared = SHARED.into_iter().flat_map(|kind| self.world.documents(known(kind), None));
+        let shared =
+            SHARED.into_iter().chain(["PriorityClass"]).flat_map(|kind| self.world.documents(known(kind), None));
         let shared: Vec<_> = shared.map(|document| meta::content(&document)).collect();
         let objects: Vec<_> = all.iter().map(|(_, manifest)| &manifest.object).chain(&shared).collect();
         (objects::read_with(self.namespace, &objects, self.known(&all)), all.len().saturating_sub(1))

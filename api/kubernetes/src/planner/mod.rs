@@ -180,7 +180,8 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
         planned.insert(made);
     }
     let networks: Vec<u128> = world.0.networks().iter().map(|network| network.id.0).collect();
-    let classes = world.documents(crate::kinds::known("StorageClass"), None);
+    let classes =
+        ["StorageClass", "PriorityClass"].map(|kind| world.documents(crate::kinds::known(kind), None)).concat();
     let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes: Vec<_> = volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)).collect();

@@ -69,10 +69,13 @@ pub fn quality(spec: &Value) -> &'static str {
     }
 }
 
-/// Labels that Kubernetes allows, without those of Docker.
+/// Labels that Kubernetes allows, without those of Docker and without confidential ones.
 pub fn shown_labels(labels: &Labels) -> Map<String, Value> {
+    let confidential = labels.get(skep_proto::labels::CONFIDENTIAL_LABEL).map_or("", String::as_str);
     let is_shown = |key: &str, value: &str| {
-        !key.starts_with("com.docker.") && !key.starts_with("io.skep.") && is_qualified(key) && is_label_value(value)
+        let is_internal = key.starts_with("com.docker.") || key.starts_with("io.skep.");
+        let is_confidential = skep_proto::settings::is_listed_as_confidential(key, confidential);
+        !is_internal && !is_confidential && is_qualified(key) && is_label_value(value)
     };
     labels.iter().filter(|(key, value)| is_shown(key, value)).map(|(key, value)| (key.clone(), json!(value))).collect()
 }

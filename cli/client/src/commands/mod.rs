@@ -35,6 +35,7 @@ mod migrate;
 mod network;
 mod node;
 mod notify;
+mod planned_moves;
 mod port_forward;
 mod project;
 mod protection;

@@ -108,6 +108,12 @@ enum Action {
         #[command(flatten)]
         addresses: Addresses,
     },
+    /// Give this worker the new addresses of its managers
+    Reconnect {
+        /// Address of a manager, HOST[:PORT]
+        #[arg(required = true)]
+        managers: Vec<String>,
+    },
     /// Show or rotate a join token
     JoinToken {
         /// worker or manager
@@ -169,6 +175,10 @@ pub async fn run(command: SwarmCommand, client: &Client) -> anyhow::Result<()> {
             }
         }
         Action::Join { remote, token, addresses } => join(client, remote, token, addresses).await?,
+        Action::Reconnect { managers } => {
+            client.post("/skep/reconnect", &managers).await?;
+            println!("This node has a session with its managers.");
+        }
         Action::JoinToken { role, quiet, rotate } => join_token(client, &role, quiet, rotate).await?,
         Action::Update { autolock, settings } => update(client, autolock, &settings).await?,
         Action::Unlock => unlock(client).await?,

@@ -17,6 +17,7 @@ use skep_proto::model::{Dialect, Meta, Service, ServiceId, ServiceSpec, Version,
 use skep_proto::settings::{self, mistakes};
 
 use super::{addresses, lookup, networks, ports, routes, spec, workloads};
+use crate::apply::effects;
 use crate::orchestrator::clearance::{self, Cause};
 use crate::store::{Change, Group, State};
 
@@ -145,6 +146,7 @@ pub fn changed_for(
                 old.spec.annotations.name
             ))
         })?;
+        check_rollback(&old.spec, &previous.spec, state)?;
         let mut spec = previous.spec.clone();
         spec.inherit_storage(&old.spec, Rewrite::Rollback);
         spec
@@ -192,6 +194,17 @@ pub fn changed_for(
     }
     service.spec = spec;
     Ok(service)
+}
+
+/// Refuses a rollback that removes a guard or replaces a stored value.
+fn check_rollback(old: &ServiceSpec, previous: &ServiceSpec, state: &State) -> Result<(), ControlError> {
+    let losses = effects::of_service_rollback(old, previous, state)?;
+    let Some(loss) = losses.first() else { return Ok(()) };
+    let way_out = match old.annotations.labels.get(STACK_LABEL) {
+        Some(stack) => format!("roll back with `skep stack rollback {stack}`, or change the service by an update"),
+        None => "change the service by an update".to_owned(),
+    };
+    Err(ControlError::FailedPrecondition(format!("after this rollback, {}: {way_out}", loss.text)))
 }
 
 /// Returns the Pod Security levels for a service of a stack. Returns `None` for a service that was made from a

@@ -158,15 +158,26 @@ fn subnet_for(state: &State, network: &Network, family: Family, taken: &Claims) 
         Some((subnet, config)) => (subnet, config.range, config.gateway),
         None => {
             let cluster = state.cluster()?;
-            let free = match family {
-                Family::V4 => pool::next_free(&cluster.address_pools, family, cluster.subnet_size, taken)?,
-                Family::V6 => pool::next_free(&pools6(cluster), family, SUBNET6, taken)?,
+            let next_free = |taken: &Claims| match family {
+                Family::V4 => pool::next_free(&cluster.address_pools, family, cluster.subnet_size, taken),
+                Family::V6 => pool::next_free(&pools6(cluster), family, SUBNET6, taken),
             };
+            // If the nodes' networks cover the pools, an overlap is better than no network. A finding reports it.
+            let free = next_free(&with_networks_of_nodes(state, taken)).or_else(|| next_free(taken))?;
             (free, None, None)
         }
     };
     let gateway = gateway.or_else(|| first_host(subnet))?;
     Some(Subnet { subnet, range, gateway })
+}
+
+/// An overlay hides these networks from its tasks, if it overlaps them.
+fn with_networks_of_nodes(state: &State, taken: &Claims) -> Claims {
+    let mut all = taken.clone();
+    for node in state.nodes().values() {
+        node.description.networks.iter().for_each(|network| all.add_subnet(*network));
+    }
+    all
 }
 
 /// Pools for IPv6 subnets: the cluster's, or a prefix derived from its id if it has none.

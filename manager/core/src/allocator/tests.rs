@@ -26,6 +26,17 @@ fn networks_get_identifiers_and_subnets_that_do_not_overlap() {
 }
 
 #[test]
+fn a_network_avoids_those_of_nodes_unless_they_cover_the_pool() {
+    for (of_node, expected) in [("10.0.0.0/23", "10.0.2.0/24"), ("10.0.0.0/8", "10.0.0.0/24")] {
+        let mut world = World::new().nodes(1);
+        world.add_node("w1", |node| node.description.networks = vec![of_node.parse().unwrap()]);
+        let id = world.add_network("a");
+        world.settle();
+        assert_eq!(world.view().networks().get(id).unwrap().subnets[0].subnet.to_string(), expected);
+    }
+}
+
+#[test]
 fn a_network_gets_the_identifier_that_it_asks_for() {
     let mut world = World::new().nodes(1);
     let option = (skep_proto::model::network::VNI_OPTION.to_owned(), "257".to_owned());

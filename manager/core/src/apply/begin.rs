@@ -46,7 +46,7 @@ impl Number {
 
 /// The open release that already does what an apply without changes asks for.
 pub fn running(state: &View, stack: &str, revision: u64) -> Option<u64> {
-    let last = StoredRelease::all(state, stack).pop()?.release;
+    let last = StoredRelease::last(state, stack)?.release;
     (last.state == State::Running && last.revision == revision).then_some(last.number)
 }
 
@@ -73,6 +73,7 @@ pub fn release(
         can_undo: proposal.wanted.checkout.is_some()
             || (proposal.wanted.is_amendment && proposal.wanted.has(Dialect::Compose)),
         is_amendment: proposal.wanted.is_amendment,
+        is_return: proposal.wanted.returns(),
         ..Release::default()
     };
     let mut replaced: BTreeMap<_, _> = takeover.replaced().map(|one| (one.key(), one)).collect();

@@ -43,6 +43,11 @@ impl History {
         self.revisions.iter().rfind(|one| !one.failed)
     }
 
+    /// That revision and all later ones. Without a good one, all revisions.
+    pub fn since_last_good(&self) -> &[Revision] {
+        &self.revisions[self.revisions.iter().rposition(|one| !one.failed).unwrap_or(0)..]
+    }
+
     /// The inputs of the last good release with the same main file as `given`, or else with any.
     pub fn last_sources(&self, given: &Sources) -> Option<&Sources> {
         let main_file = |sources: &Sources| sources.inputs.first().map(|input| file_key(&input.name));

@@ -1,10 +1,11 @@
 //! One-offs in an apply: those that have failed or whose data is gone run again, and a rollback repeats none that had
-//! completed.
+//! exited.
 
 use std::collections::BTreeSet;
 
 use skep_proto::model::dependency::Condition;
 use skep_proto::model::stack::plan::{Difference, Plan, PlanStep};
+use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::revision::{Revision, newer_secrets};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::directives::LifeCycle;
@@ -129,7 +130,8 @@ pub fn completed_of(wanted: &Wanted, state: &View) -> BTreeSet<String> {
     names.filter(|name| state.service_named(name).is_some_and(|found| has_completed(&found, state))).collect()
 }
 
-/// The one-offs of a rollback that had completed in a revision with the same spec.
+/// The one-offs of a rollback that had completed in a revision with the same spec, or had failed there without holding
+/// up any service.
 pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<String> {
     if !wanted.is_rollback {
         return BTreeSet::new();
@@ -142,7 +144,12 @@ pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<St
         let comparable = |wanted: &Wanted| wanted.services.get(name).map(without_resolved);
         let own = comparable(wanted);
         let mut same = revisions.iter().enumerate().filter(|(_, revision)| comparable(&revision.wanted) == own);
+        let has_failed = |revision: &Revision| {
+            let failure = revision.state.as_ref().and_then(State::failure);
+            failure.is_some_and(|failure| failure.is_of_one_off && failure.service == *name)
+        };
         same.any(|(at, revision)| match revisions.get(at + 1).and_then(|next| next.completed_before.as_ref()) {
+            _ if has_failed(revision) => true,
             Some(completed) => completed.contains(name),
             // No later revision has recorded which one-offs had completed.
             None => !revision.failed && (spec.mode.is_job() || awaited.contains(name)),

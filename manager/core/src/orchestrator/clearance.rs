@@ -24,7 +24,7 @@ use skep_proto::model::stack::Stack;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
 
 use super::{
-    Creation, Input, MustMove, Start, dependency, desire, must_move, phases, reboot, takes_tasks, update, warm_up,
+    Creation, Input, MustMove, Start, dependency, desire, must_move, phases, start_up, takes_tasks, update, warm_up,
 };
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
@@ -147,7 +147,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
         },
         Some(run) if run.task.is_some() => watch_step(input, run, env.now, &mut plan),
         Some(_) if let Some(until) = retry_at(input).filter(|until| *until > env.now) => plan.recheck(until),
-        Some(_) if reboot::delays_steps(state, service, env.now, &mut plan) => {}
+        Some(_) if start_up::delays_steps(state, service, env.now, &mut plan) => {}
         Some(run) if !has_others => plan.groups.extend(start_step(input, run, env)),
         Some(_) => {}
         None => {
@@ -248,7 +248,7 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
 
 /// Whether a step may have failed only because its database was still starting, after a failover or in this release.
 fn is_retried(state: &State, service: &Service, row: &TaskRow, now: Timestamp) -> bool {
-    reboot::is_retried(state, service, row, now)
+    start_up::is_retried(state, service, row, now)
         || (row.state == TaskState::Failed && warm_up::excuses_crash(state, service, Timestamp(row.updated_ms)))
 }
 
@@ -258,7 +258,7 @@ fn retry_at(input: &Input<'_>) -> Option<Timestamp> {
         |row: &TaskRow| row.is_step() && pre_deploy::without_step(row.spec_version) == input.service.spec_version;
     let rows = input.state.rows_of_service(input.reference).map(|(_, row)| row);
     let failed = rows.filter(|row| is_own(row) && row.state == TaskState::Failed);
-    failed.map(|row| Timestamp(row.updated_ms).after(reboot::RETRY_PAUSE)).max()
+    failed.map(|row| Timestamp(row.updated_ms).after(start_up::RETRY_PAUSE)).max()
 }
 
 fn with_run(service: &Service, run: PreDeployRun) -> Service {

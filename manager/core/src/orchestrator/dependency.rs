@@ -41,6 +41,18 @@ pub(super) fn delays_restart(state: &State, service: &Service, now: Timestamp) -
     })
 }
 
+/// Whether `service` waits for another one to start or to become healthy, and that may still happen.
+pub(super) fn awaits_server(state: &State, service: &Service, now: Timestamp) -> bool {
+    let is_coming = |other: &Service| {
+        let mut rows = rows(state, other);
+        rows.any(|(handle, row)| row.is_live() && !in_place::is_stopped(state, handle))
+            && !has_failed(state, other, now)
+    };
+    unmet(state, service).any(|(dependency, other)| {
+        dependency.condition != Condition::CompletedSuccessfully && other.is_some_and(is_coming)
+    })
+}
+
 /// Returns the one-offs whose completion `service` is waiting for.
 pub(super) fn awaited_one_offs<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Service> {
     let all = unmet(state, service).filter(|(dependency, _)| dependency.condition == Condition::CompletedSuccessfully);
@@ -55,7 +67,7 @@ pub(super) fn failed(state: &State, service: &Service, now: Timestamp) -> Option
 }
 
 /// Whether `service` is a one-off with one replica whose completion another service waits for.
-pub(super) fn is_migration(state: &State, service: &Service) -> bool {
+pub(crate) fn is_migration(state: &State, service: &Service) -> bool {
     let spec = &service.spec;
     let awaits = |found: &Dependency| {
         found.condition == Condition::CompletedSuccessfully && found.service == spec.annotations.name

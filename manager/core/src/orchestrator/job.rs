@@ -16,10 +16,13 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::schedule::{Concurrency, Schedule};
+use skep_proto::model::status::Reason;
 use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
 use super::slot::{Slot, Verdict};
-use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
+use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, remove, takes_tasks};
+use crate::placement::budget::Kept;
+use crate::placement::eviction::{self, Drain};
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::TaskRow;
@@ -240,5 +243,26 @@ fn current_slots<'a>(input: &Input<'a>, plan: &mut Plan) -> BTreeMap<u32, Slot<'
 /// A slot with a completed task is finished, even if the restart policy restarts tasks after success.
 fn judge(input: &Input<'_>, slot: &Slot<'_>, now: Timestamp) -> Verdict {
     let has_completed = slot.tasks().any(|(_, row)| row.has_completed());
-    if has_completed { Verdict::Finished } else { slot.judge(input.state, now) }
+    if has_completed {
+        return Verdict::Finished;
+    }
+    slot.judge_keeping(input.state, now, &finishing(input.state, slot.tasks()))
+}
+
+/// A migration is a service, but finishes on a drained node as a job does.
+pub(super) fn kept_migration(input: &Input<'_>) -> Kept {
+    if input.service.spec.mode != (ServiceMode::Replicated { replicas: 1 }) {
+        return Kept::new();
+    }
+    let mut kept = finishing(input.state, input.rows());
+    if !kept.is_empty() && !dependency::is_migration(input.state, input.service) {
+        kept.clear();
+    }
+    kept
+}
+
+/// The tasks that run on a drained node. A second run would repeat their work, so they get time to finish.
+fn finishing<'a>(state: &State, tasks: impl Iterator<Item = (u32, &'a TaskRow)>) -> Kept {
+    let running = tasks.filter(|(_, row)| row.is_running() && eviction::drain_of(state, row) == Some(Drain::Safe));
+    running.map(|(_, row)| (row.id, Reason::other("it finishes first"))).collect()
 }

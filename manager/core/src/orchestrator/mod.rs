@@ -4,12 +4,15 @@
 //! [`plan`] decides for one service, in this order:
 //!
 //! 1. A removed service loses its tasks, and then its record.
-//! 2. After a failover of its data, the stack is rebooted (`reboot`).
+//! 2. After a failover of its data, the stack is rebooted (`reboot`). That and any return to earlier specs is a
+//!    start-up, in which tasks wait for their database and are tried again (`start_up`).
 //! 3. A new spec waits for its dependencies and its pre-deploy steps (`clearance`). Meanwhile, a service that is not a
 //!    job keeps the tasks of its previous spec.
 //! 4. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts as a slot of a global service.
 //! 5. The number of slots and the pace of an update are decided over all slots (`replicated`, `global`, [`job`],
-//!    `update`, and `paced` for the workloads of Kubernetes).
+//!    `update`, and `paced` for the workloads of Kubernetes). Updates and drains share one budget (`disruption`).
+//!
+//! [`rebalance`] is a planner of its own, because it compares all services.
 //!
 //! Guarantees:
 //! - The desired state of a task only moves forward.
@@ -20,11 +23,13 @@
 pub mod clearance;
 pub mod departure;
 pub mod dependency;
+mod disruption;
 mod global;
 pub mod in_place;
 pub mod irreplaceable;
 pub mod job;
 pub mod members;
+mod occupied;
 mod paced;
 pub mod phases;
 pub mod rebalance;
@@ -34,6 +39,7 @@ pub mod restart;
 pub mod revision;
 pub mod rollout;
 pub mod slot;
+pub mod start_up;
 #[cfg(test)]
 mod tests;
 mod update;
@@ -43,7 +49,6 @@ pub mod warm_up;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{UpdateOrder, UpdateState};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceMode, TaskSpec, TaskState, Timestamp};
@@ -121,14 +126,11 @@ impl Planner for Orchestrator {
     }
 }
 
-/// Returns the services that a change of `nodes` may concern: services with tasks on these nodes, and global or
-/// rebalanced services, which may get a task there although none is pending. A removed node needs no handling, because
+/// Returns the services that a change of `nodes` may concern: services with tasks on these nodes, and global
+/// services, which may get a task there although none is pending. A removed node needs no handling, because
 /// its tasks are reported as touched.
 fn services_on(state: &State, nodes: &BTreeSet<u32>) -> Vec<u32> {
-    let follows_nodes = |service: &Service| {
-        matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
-            || service.spec.annotations.labels.contains_key(REBALANCE_LABEL)
-    };
+    let follows_nodes = |service: &Service| matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob);
     let following = state.services().iter().filter(|(_, s)| follows_nodes(s)).map(|(reference, _)| reference.handle());
     let nodes = nodes.iter().filter_map(|handle| state.nodes().reference(state.nodes().at(*handle)?.id));
     let there = nodes.flat_map(|node| state.rows_on_node(node)).filter_map(|(_, row)| Some(row.service?.handle()));
@@ -168,7 +170,10 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         let groups = rows.filter_map(|(handle, row)| remove(handle, row)).map(Group::of).collect();
         return Plan { groups, recheck_at: None };
     }
-    let groups = reboot::plan(&input, env);
+    let mut groups = reboot::plan(&input, env);
+    if groups.is_empty() {
+        groups = start_up::retry(&input, env);
+    }
     if !groups.is_empty() {
         return Plan { groups, recheck_at: None };
     }
@@ -188,7 +193,7 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     }
     input.waits = (is_held && !input.is_previous)
         || input.delays_restart(env.now, &mut plan)
-        || reboot::delays_tasks(state, service, env.now, &mut plan);
+        || start_up::delays_tasks(state, service, env.now, &mut plan);
     input.recreates = update::awaits_old_tasks(&input);
     input.stalled_at = revision::stalled_at(&input);
     let of_tasks = match service.spec.mode {
@@ -204,6 +209,12 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
 
 fn is_always_restarted(task: &TaskSpec) -> bool {
     task.restart.as_ref().is_none_or(|policy| policy.condition == RestartCondition::Any)
+}
+
+/// All tasks of a service, with its pre-deploy steps.
+fn rows<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
+    let own = state.services().reference(service.id);
+    own.into_iter().flat_map(|own| state.rows_of_service(own)).map(|(_, row)| row)
 }
 
 /// Removes the tasks of a removed service, then its record.
@@ -262,6 +273,14 @@ impl Creation {
     /// For a global service, on this node.
     pub(crate) fn on_node(node: NodeRef, start: Start, restarts: Vec<u64>) -> Self {
         Self { slot: 0, node: Some(node), start, restarts }
+    }
+
+    /// In the slot of another task. `None` for a task of a global service that has no node.
+    fn in_place_of(row: &TaskRow, start: Start) -> Option<Self> {
+        Some(match row.slot {
+            0 => Self::on_node(row.node?, start, Vec::new()),
+            number => Self::in_slot(number, start, Vec::new()),
+        })
     }
 }
 

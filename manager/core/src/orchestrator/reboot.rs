@@ -5,11 +5,10 @@
 //! | runs | is replaced, since its memory and its connections reflect the lost writes |
 //! | has exited for good since the copy was made, such as a migration | runs again |
 //! | is a pre-deploy step that runs, or has completed since then | runs again, with the other steps of its service |
-//! | fails for good in the first minutes, while the database may still recover | is tried again |
 //! | is stopped, scheduled, started by hand, a pod, or one of several replicas with data | stays as it is |
 //!
-//! The [`Reboot`] is stored in the records of the stack's volumes. All replacements are created at once, and start in
-//! the order of their dependencies.
+//! The [`Reboot`] is stored in the records of the stack's volumes. All replacements are created at once, and start as in
+//! any [start-up](super::start_up).
 
 use std::time::Duration;
 
@@ -18,20 +17,13 @@ use skep_proto::model::pre_deploy::{self, Clearance, PreDeployRun};
 use skep_proto::model::volume::Reboot;
 use skep_proto::model::{ClusterVolume, Dialect, Service, ServiceMode, TaskState, Timestamp};
 
-use super::restart::Decision;
 use super::slot::{self, Slot};
-use super::{Creation, Input, Start, dependency, in_place, is_always_restarted, must_move, phases, rollout};
-use crate::reconcile::{Env, Plan};
+use super::{Creation, Input, Start, in_place, must_move, rows, start_up};
+use crate::reconcile::Env;
 use crate::store::{Change, Group, State, TaskRow};
 
 /// A reboot ends after this time, and then no longer delays any task.
 const PATIENCE: Duration = Duration::from_secs(900);
-/// The time that a database without a health check gets to recover, before a task without a restart policy starts.
-const WARM_UP: Duration = Duration::from_secs(10);
-/// For how long after a failover a task that has failed for good is tried again, and the pause between two attempts.
-const RETRY_FOR: Duration = Duration::from_secs(300);
-pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(200);
 
 /// The changes that restart a service, if its stack reboots.
 pub(super) fn plan(input: &Input<'_>, env: &mut Env<'_>) -> Vec<Group> {
@@ -50,50 +42,7 @@ pub(super) fn concerns(record: &ClusterVolume, service: &Service, now: Timestamp
     })
 }
 
-/// Whether the prepared tasks of a service still wait for the reboot of its stack.
-pub(super) fn delays_tasks(state: &State, service: &Service, now: Timestamp, plan: &mut Plan) -> bool {
-    if !rows(state, service).any(|row| row.is_live() && row.desired == TaskState::Ready) {
-        return false;
-    }
-    let data = rebooted_data(state, service, now);
-    let has_steps_left = service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| !run.has_failed);
-    let waits = !data.is_empty()
-        && (has_steps_left
-            || phases::awaited(state, &service.spec, true).is_some()
-            || dependency::awaited_one_offs(state, service).any(|other| may_complete(state, other, now))
-            || (!is_always_restarted(&service.spec.task) && is_warming_up(state, service, &data, now)));
-    poll(waits, now, plan)
-}
-
-/// Whether the pre-deploy steps of a service still wait for the reboot of its stack.
-pub(super) fn delays_steps(state: &State, service: &Service, now: Timestamp, plan: &mut Plan) -> bool {
-    let waits = is_warming_up(state, service, &rebooted_data(state, service, now), now);
-    poll(waits, now, plan)
-}
-
-/// Whether a task is tried again because it failed soon after a failover. A spec from before the failover is not to
-/// blame for that failure.
-pub(super) fn is_retried(state: &State, service: &Service, row: &TaskRow, now: Timestamp) -> bool {
-    row.state == TaskState::Failed
-        && latest(state, service, now).is_some_and(|reboot| {
-            pre_deploy::without_step(row.spec_version) <= reboot.index
-                && (reboot.at..reboot.at.after(RETRY_FOR)).contains(&Timestamp(row.updated_ms))
-        })
-}
-
-fn may_complete(state: &State, one_off: &Service, now: Timestamp) -> bool {
-    !dependency::has_failed(state, one_off, now)
-        || rows(state, one_off).any(|row| row.is_live() || (row.is_wanted() && is_retried(state, one_off, row, now)))
-}
-
-fn poll(waits: bool, now: Timestamp, plan: &mut Plan) -> bool {
-    if waits {
-        plan.recheck(now.after(POLL));
-    }
-    waits
-}
-
-fn takes_part(service: &Service) -> bool {
+pub(super) fn takes_part(service: &Service) -> bool {
     let is_single =
         matches!(service.spec.mode, ServiceMode::Replicated { replicas: ..2 }) || service.spec.mode.is_job();
     service.runs.is_none()
@@ -109,33 +58,23 @@ fn restart(input: &Input<'_>, slot: &Slot<'_>, reboot: &Reboot, has_moved: bool,
     let Input { state, service, .. } = *input;
     let (handle, row) = slot.newest().filter(|(_, row)| row.is_wanted())?;
     let is_earlier = row.created_index <= reboot.index;
-    let is_displaced = must_move(state, row).is_some();
     let start = if row.is_live() {
         // A slot that is being updated has several live tasks, and finishes its update first.
         let is_due = is_earlier
-            && !is_displaced
+            && must_move(state, row).is_none()
             && slot.tasks().filter(|(_, other)| other.is_live()).count() == 1
             && !in_place::is_stopped(state, handle)
             && (!has_moved || (row.state < TaskState::Starting && !service.spec.dependencies().is_empty()));
         is_due.then_some(Start::AfterOthers)?
     } else {
-        let is_final = (service.spec.mode.is_job() && row.has_completed())
-            || slot::decide(state, handle, row, env.now) == Decision::Leave;
-        if !is_final || row.spec_version != service.spec_version || (is_displaced && row.slot == 0) {
-            return None;
-        }
-        if is_retried(state, service, row, env.now) {
-            Start::At(env.now.after(RETRY_PAUSE).0)
-        } else {
-            let used_old_data = is_earlier && (!has_moved || row.version <= reboot.index);
-            (used_old_data && Timestamp(row.updated_ms) >= reboot.copied_at).then_some(Start::AfterOthers)?
-        }
+        let used_old_data = is_earlier && (!has_moved || row.version <= reboot.index);
+        let is_due = used_old_data
+            && Timestamp(row.updated_ms) >= reboot.copied_at
+            && slot::is_final(state, service, handle, row, env.now)
+            && !start_up::is_retried(state, service, row, env.now);
+        is_due.then_some(Start::AfterOthers)?
     };
-    let creation = match row.slot {
-        0 => Creation::on_node(row.node?, start, Vec::new()),
-        number => Creation::in_slot(number, start, Vec::new()),
-    };
-    Some(slot.replace(input.create_of(row.spec_version, creation, env)))
+    Some(slot.replace(input.create_of(row.spec_version, Creation::in_place_of(row, start)?, env)))
 }
 
 fn repeat_steps(input: &Input<'_>, reboot: &Reboot) -> Option<Change> {
@@ -152,7 +91,7 @@ fn repeat_steps(input: &Input<'_>, reboot: &Reboot) -> Option<Change> {
 }
 
 /// The reboot that the service takes part in.
-fn latest<'a>(state: &'a State, service: &Service, now: Timestamp) -> Option<&'a Reboot> {
+pub(super) fn latest<'a>(state: &'a State, service: &Service, now: Timestamp) -> Option<&'a Reboot> {
     let all = rebooting(state, service, now).map(|(_, reboot)| reboot);
     let latest = all.max_by_key(|reboot| reboot.index)?;
     takes_part(service).then_some(latest)
@@ -168,24 +107,7 @@ fn rebooting<'a>(
 }
 
 /// The services whose data has failed over in the reboot of `service`.
-fn rebooted_data<'a>(state: &'a State, service: &Service, now: Timestamp) -> Vec<&'a Service> {
+pub(super) fn rebooted_data<'a>(state: &'a State, service: &Service, now: Timestamp) -> Vec<&'a Service> {
     let users = rebooting(state, service, now).flat_map(|(record, _)| &record.users);
     users.filter_map(|user| state.services().named(&user.service)).map(|user| &**user).collect()
-}
-
-/// Whether another service in `data` is still starting. A service that is itself waiting does not count, because it may
-/// be waiting for `service`.
-fn is_warming_up(state: &State, service: &Service, data: &[&Service], now: Timestamp) -> bool {
-    let starts = |other: &Service| rows(state, other).any(|row| row.is_live() && row.desired == TaskState::Running);
-    data.iter().filter(|other| other.id != service.id && starts(other)).any(|other| {
-        let mut checks = other.spec.task.containers.iter().filter_map(|container| container.healthcheck.as_ref());
-        let is_checked = checks.any(|check| check.test.first().is_some_and(|kind| kind != "NONE"));
-        let rollout = rollout::of(state, other, now);
-        rollout.ready < rollout.wanted || (!is_checked && now < rollout.ready_at.after(WARM_UP))
-    })
-}
-
-fn rows<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
-    let own = state.services().reference(service.id);
-    own.into_iter().flat_map(|own| state.rows_of_service(own)).map(|(_, row)| row)
 }

@@ -9,13 +9,17 @@ use skep_proto::model::service::UpdateOrder;
 use skep_proto::model::volume::VolumeUser;
 
 use super::irreplaceable::{Hold, Holds};
+use super::occupied::OccupiedSlot;
 use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
-use super::update::{self, OccupiedSlot};
-use super::{Creation, Input, MustMove, Start, desire, in_place, members, must_move, paced, rebalance, remove};
+use super::update::{self, OtherSlots};
+use super::{Creation, Input, MustMove, Start, desire, in_place, job, members, must_move, paced, remove};
+use crate::placement::columns::Cache;
+use crate::placement::eviction::{self, Drain};
+use crate::placement::rank::{self, Replica};
 use crate::placement::{budget, holder, mounts};
 use crate::reconcile::{Env, Plan};
-use crate::store::{Change, Group, Reference, TaskRow};
+use crate::store::{Change, Group, TaskRow};
 
 /// Plans a replicated service.
 pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan {
@@ -23,6 +27,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
     let mut kept = budget::kept(input.state, input.reference);
     kept.extend(in_place::kept(input));
+    kept.extend(job::kept_migration(input));
     let mut holds = Holds::new(input, &kept);
     let mut held = BTreeMap::new();
     let members = Order::of(&input.service.spec).members;
@@ -87,11 +92,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         let waits = still_running.contains(&number);
         tended.add(input, JudgedSlot { number, slot, verdict, hold, waits }, env, &mut plan);
     }
-    let Tended { occupied, replaced, .. } = tended;
-    update::plan(input, &occupied, replaced, env, &mut plan);
-    if plan.groups.is_empty() && replaced == 0 && occupied.len() == wanted && !input.is_previous {
-        rebalance::plan(input, &occupied, env, &mut plan);
-    }
+    update::plan(input, &tended.occupied, tended.others, env, &mut plan);
     plan
 }
 
@@ -125,8 +126,8 @@ pub(super) struct JudgedSlot<'a> {
 #[derive(Default)]
 pub(super) struct Tended<'a> {
     pub occupied: Vec<OccupiedSlot<'a>>,
-    /// The number of slots whose task is being replaced.
-    pub replaced: usize,
+    pub others: OtherSlots,
+    pub cache: Cache,
     /// See [`paced::surges`].
     pub surges: bool,
 }
@@ -140,7 +141,14 @@ impl<'a> Tended<'a> {
         // gets the new spec.
         let may_move = order.updates(number) && !self.surges;
         match verdict {
-            _ if hold != Hold::None => hold.plan(input, &slot, number, env, plan),
+            _ if hold != Hold::None => {
+                let waits = hold.only_waits(input.state, &slot);
+                hold.plan(input, &slot, number, env, plan);
+                if waits {
+                    self.others.waiting += 1;
+                    return;
+                }
+            }
             Verdict::Replace { .. } if moves_start_first(input, &slot) => {
                 start_elsewhere(input, number, &slot, env, plan)
             }
@@ -149,7 +157,9 @@ impl<'a> Tended<'a> {
                 let creation = Creation::in_slot(number, start, restarts);
                 plan.groups.push(slot.replace(input.create_serving(&slot, creation, env)));
             }
-            Verdict::Occupied(occupant) => return self.occupied.push(OccupiedSlot { number, occupant, slot }),
+            Verdict::Occupied(occupant) => {
+                return self.occupied.push(OccupiedSlot::new(input, number, occupant, slot, &mut self.cache));
+            }
             Verdict::Finished | Verdict::Wait { .. } if may_move && slot.is_outdated(input.service) => {
                 let creation = Creation::in_slot(number, Start::Now, Vec::new());
                 return plan.groups.push(slot.replace(input.create(creation, env)));
@@ -157,16 +167,18 @@ impl<'a> Tended<'a> {
             Verdict::Wait { until } => plan.recheck(until),
             Verdict::Finished | Verdict::Empty => return,
         }
-        self.replaced += 1;
+        self.others.replaced += 1;
     }
 }
 
 /// Whether a task that must leave its node keeps running until its replacement runs: if updates start first, moves do
 /// too.
-fn moves_start_first(input: &Input<'_>, slot: &Slot<'_>) -> bool {
+pub(super) fn moves_start_first(input: &Input<'_>, slot: &Slot<'_>) -> bool {
     input.service.spec.update.as_ref().is_some_and(|update| input.order(slot, update.order) == UpdateOrder::StartFirst)
-        && slot.newest_live().is_some_and(|(_, row)| {
-            row.state == TaskState::Running && must_move(input.state, row) == Some(MustMove::Unwanted)
+        && slot.tasks().any(|(_, row)| {
+            row.is_running()
+                && must_move(input.state, row) == Some(MustMove::Unwanted)
+                && eviction::drain_of(input.state, row) != Some(Drain::Forced)
         })
 }
 
@@ -181,8 +193,9 @@ fn start_elsewhere(input: &Input<'_>, number: u32, slot: &Slot<'_>, env: &mut En
         Some(Decision::Replace { at, restarts }) => (Start::not_before(Some(at), env.now), restarts),
     };
     let creation = input.create_serving(slot, Creation::in_slot(number, start, restarts), env);
-    let dead = slot.tasks().filter(|(_, row)| row.is_dead());
-    let stops = dead.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
+    // An earlier replacement has exited, or must leave its node too.
+    let others = slot.tasks().filter(|(_, row)| !row.is_running());
+    let stops = others.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
     plan.groups.push(stops.chain([creation]).collect::<Vec<_>>().into());
 }
 
@@ -211,30 +224,21 @@ fn removal_order_with_data(
     differ.then(|| slots.into_iter().take(count).map(|(_, number)| number).collect())
 }
 
-/// Returns the first `count` slots to remove. Slots without a running task come first, then slots on the fullest nodes,
-/// then the highest numbers. Each slot that is chosen makes its node count as less full.
 fn removal_order(input: &Input<'_>, judged: &BTreeMap<u32, (Verdict, Slot<'_>)>, count: usize) -> Vec<u32> {
     if count == 0 {
         return Vec::new();
     }
-    let mut on_node: BTreeMap<Option<u32>, Vec<(bool, Reverse<u32>)>> = BTreeMap::new();
+    let mut replicas = Vec::new();
     for (number, (verdict, slot)) in judged {
         let is_running = match Pace::of(input.service) {
             Some(_) => slot.tasks().any(|(handle, _)| paced::is_available(input, handle)),
             None => matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running),
         };
-        let live = slot.tasks().filter(|(_, row)| row.is_live()).filter_map(|(_, row)| row.node);
-        let node = live.map(Reference::handle).next_back();
-        on_node.entry(node).or_default().push((is_running, Reverse(*number)));
+        let node = slot.tasks().filter(|(_, row)| row.is_live()).filter_map(|(_, row)| row.node).next_back();
+        let node = node.and_then(|node| input.state.nodes().lookup(node)).map(|node| &**node);
+        replicas.push(Replica { slot: *number, is_running, node });
     }
-    let mut order: Vec<(bool, Reverse<usize>, Reverse<u32>)> = Vec::with_capacity(judged.len());
-    for (node, mut slots) in on_node {
-        slots.sort_unstable();
-        let total = slots.len();
-        let fullness = |removed: usize| if node.is_some() { total - removed } else { 0 };
-        let ranked = slots.into_iter().enumerate();
-        order.extend(ranked.map(|(removed, (is_running, number))| (is_running, Reverse(fullness(removed)), number)));
-    }
-    order.sort_unstable();
-    order.into_iter().take(count).map(|(_, _, Reverse(number))| number).collect()
+    let mut order = rank::removal_order(&replicas, &input.service.spec.task.placement.preferences);
+    order.truncate(count);
+    order
 }

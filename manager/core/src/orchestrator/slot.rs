@@ -169,6 +169,16 @@ impl<'a> Slot<'a> {
     }
 }
 
+/// Whether a task of the spec in force has exited, and its slot gets no other one although it could.
+pub(super) fn is_final(state: &State, service: &Service, handle: u32, row: &TaskRow, now: Timestamp) -> bool {
+    let has_lost_its_node = row.slot == 0 && must_move(state, row).is_some();
+    let has_completed = service.spec.mode.is_job() && row.has_completed();
+    row.is_dead()
+        && row.spec_version == service.spec_version
+        && !has_lost_its_node
+        && (has_completed || decide(state, handle, row, now) == Decision::Leave)
+}
+
 /// Applies the restart policy to a task that has terminated. The delay begins when the cluster recorded the exit,
 /// because the node's clock may be so far behind that the delay would be over already.
 pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) -> Decision {

@@ -1,10 +1,11 @@
+mod operator;
+mod placement;
 mod updates;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{
     EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode, UpdateConfig, UpdateOrder,
     UpdateState,
@@ -283,10 +284,6 @@ fn a_changed_node_concerns_services_with_tasks_there_and_those_that_follow_nodes
     world
         .add_service("elsewhere", ServiceMode::Replicated { replicas: 1 }, |s| s.task.placement.constraints = on("n2"));
     world.add_service("everywhere", ServiceMode::Global, |_| {});
-    world.add_service("balanced", ServiceMode::Replicated { replicas: 1 }, |s| {
-        s.annotations.labels.insert(REBALANCE_LABEL.into(), super::rebalance::AUTO.into());
-        s.task.placement.constraints = on("n2");
-    });
     world.settle();
     let mut state = State::clone(&world.view());
     let first = state.nodes().values().find(|node| node.description.hostname == "n1").unwrap().id;
@@ -297,5 +294,5 @@ fn a_changed_node_concerns_services_with_tasks_there_and_those_that_follow_nodes
     let keys = Orchestrator::default().touched(&touched, &state).into_iter();
     let names: BTreeSet<String> =
         keys.map(|key| state.services().at(key).unwrap().spec.annotations.name.clone()).collect();
-    assert_eq!(names, ["balanced", "everywhere", "web"].map(str::to_owned).into());
+    assert_eq!(names, ["everywhere", "web"].map(str::to_owned).into());
 }

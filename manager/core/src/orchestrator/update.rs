@@ -3,7 +3,8 @@
 //! With either order, the next task is created while the present one runs, so that an image that cannot be pulled stops
 //! nothing. With stop-first, the present task stops when the next one is prepared, and the next one starts when the
 //! present one has stopped. With start-first, the present task stops when the next one runs. If the next task does not
-//! fit on a node beside the present one, the present one stops earlier.
+//! fit on a node beside the present one, the present one stops earlier. A slot whose next task fits nowhere is passed
+//! over.
 //!
 //! The tasks and the service's record contain everything that an update needs to continue: which slots are outdated or
 //! being updated, when the last one was done, and what has failed since the update began. A new leader continues from
@@ -16,60 +17,38 @@ use skep_proto::model::kube::order::{Order, Pace};
 use skep_proto::model::pre_deploy::Clearance;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
-use skep_proto::model::{Dialect, Service, TaskId, TaskState, Timestamp, autoscale, canary};
+use skep_proto::model::{Dialect, Service, ServiceMode, TaskId, TaskState, Timestamp, autoscale, canary};
 
 use super::irreplaceable::is_standby;
+use super::occupied::{OccupiedSlot, Room};
 use super::restart::Decision;
-use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, MustMove, Start, desire, in_place, must_move, paced, remove, update_failure};
-use crate::placement;
+use super::slot::{self, Occupied};
+use super::{Creation, Input, MustMove, Start, desire, disruption, in_place, must_move, paced, remove, update_failure};
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
 
-/// A slot with a live task.
-pub(super) struct OccupiedSlot<'a> {
-    /// 0 for a global service.
-    pub number: u32,
-    pub occupant: Occupied,
-    pub slot: Slot<'a>,
+/// An update of a replicated service stops passing over slots when so many of its new tasks find no node. The cause is
+/// then the spec, and further tasks would only wait too.
+const MAX_REFUSED: usize = 16;
+
+/// The numbers of a service's slots that are not [occupied](OccupiedSlot).
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct OtherSlots {
+    /// They get a new task, and so count as being updated.
+    pub replaced: usize,
+    /// Their tasks wait to leave their nodes. They hold up only the end of an update.
+    pub waiting: usize,
 }
 
-impl<'a> OccupiedSlot<'a> {
-    fn tasks(&self) -> impl Iterator<Item = (u32, &'a TaskRow)> + '_ {
-        self.slot.tasks()
-    }
-
-    pub(super) fn newest(&self) -> Option<&'a TaskRow> {
-        self.tasks().find(|(handle, _)| *handle == self.occupant.newest).map(|(_, row)| row)
-    }
-
-    /// Whether its only live task runs and has the spec in force.
-    pub(super) fn is_settled(&self, service: &Service) -> bool {
-        !self.is_outdated(service) && !self.is_updating(service)
-    }
-
-    pub(super) fn is_outdated(&self, service: &Service) -> bool {
-        self.occupant.spec_version != service.spec_version
-    }
-
-    /// Whether the new task does not run yet, or an older one is not being stopped yet.
-    fn is_updating(&self, service: &Service) -> bool {
-        !self.is_outdated(service) && (!self.occupant.is_running || !self.occupant.older.is_empty())
-    }
-
-    /// The new task, if it waits for the stop of an old one that could keep running.
-    fn waiting_successor(&self, input: &Input<'_>) -> Option<&'a TaskRow> {
-        let next = self.newest().filter(|next| is_standby(input, self.occupant.newest, next))?;
-        let stays = |row: &TaskRow| {
-            row.is_running() && row.spec_version != next.spec_version && must_move(input.state, row).is_none()
-        };
-        (!self.is_outdated(input.service) && self.tasks().any(|(_, row)| stays(row))).then_some(next)
-    }
-}
-
-/// Plans the update of the slots with live tasks. `replaced` further slots get a new task in the same plan, so they
-/// count as being updated.
-pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize, env: &mut Env<'_>, plan: &mut Plan) {
+/// Plans the update of the slots with live tasks.
+pub(super) fn plan(
+    input: &Input<'_>,
+    slots: &[OccupiedSlot<'_>],
+    others: OtherSlots,
+    env: &mut Env<'_>,
+    plan: &mut Plan,
+) {
+    let OtherSlots { replaced, waiting } = others;
     let early = out_of_turn(input, slots, replaced);
     if !early.is_empty() {
         return plan.groups.extend(early.into_iter().map(Group::of));
@@ -79,19 +58,24 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     }
     let service = input.service;
     if let Some(pace) = Pace::of(service) {
-        return paced::in_turn::plan(input, pace, slots, replaced, env, plan);
+        return paced::in_turn::plan(input, pace, slots, replaced + waiting, env, plan);
     }
     let status = service.update_status.as_ref();
     let is_rollback = status.is_some_and(|s| s.state == UpdateState::RollbackStarted);
     let config = config_of(service, is_rollback);
     let share = canary::share(service);
+    let budget = disruption::budget(service);
+    let under_way = slots.iter().filter(|slot| slot.uses_budget(service)).count() + replaced;
     if share.is_none() {
-        stop_older(input, slots, plan);
+        stop_older_within(input, slots, budget.saturating_sub(under_way), plan);
     }
     let order = Order::of(&service.spec);
     let mut outdated: Vec<_> = slots.iter().filter(|s| s.is_outdated(service) && order.updates(s.number)).collect();
     if order.members.is_some() {
         outdated.reverse();
+    } else {
+        // Replacing a task that does not serve costs nothing.
+        outdated.sort_by_key(|slot| slot.occupant.is_running);
     }
     match status.map(|s| s.state) {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => return,
@@ -108,14 +92,14 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
         return start_canaries(input, slots, percent, env, plan);
     }
     let began = status.map_or(env.now, |s| s.started_at);
-    if let Some(failed) = decisive_failure(input, &config, began, slots.len() + replaced)
+    if let Some(failed) = decisive_failure(input, &config, began, slots.len() + replaced + waiting)
         && let Some(group) = on_failure(service, config.failure_action, is_rollback, failed, began, env.now)
     {
         plan.groups.push(group);
         return;
     }
-    let updating = slots.iter().filter(|s| s.is_updating(service)).count() + replaced;
     if outdated.is_empty() {
+        let updating = slots.iter().filter(|slot| slot.is_updating(service)).count() + replaced + waiting;
         let is_doubted = || slots.iter().any(|slot| in_place::answers_badly(input.state, slot.occupant.newest));
         if updating == 0 && (is_rollback || config.failure_action == FailureAction::Continue || !is_doubted()) {
             complete(slots, service, &config, is_rollback, began, env.now, plan);
@@ -127,9 +111,14 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     if outdated.iter().any(|slot| runs(&slot.occupant)) && super::dependency::is_migration(input.state, service) {
         return;
     }
+    let refused = slots.iter().filter(|slot| slot.room == Room::Lacking && !slot.occupant.older.is_empty()).count();
+    if refused >= MAX_REFUSED && service.spec.mode != ServiceMode::Global {
+        return;
+    }
+    let updating = under_way + slots.iter().filter(|slot| matches!(slot.room, Room::Of(_))).count();
     // The delay begins when the last group was done.
-    let last_done =
-        slots.iter().filter(|s| !s.is_outdated(service)).filter_map(OccupiedSlot::newest).map(|r| r.updated_ms).max();
+    let done = slots.iter().filter(|slot| !slot.is_outdated(service) && slot.room == Room::Found);
+    let last_done = done.filter_map(OccupiedSlot::newest).map(|row| row.updated_ms).max();
     if config.delay > Duration::ZERO
         && let Some(ms) = last_done
     {
@@ -143,14 +132,9 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
             return;
         }
     }
-    for slot in outdated.into_iter().take(width(&config).saturating_sub(updating)) {
+    for slot in outdated.into_iter().take(budget.saturating_sub(updating)) {
         replace(input, slot, input.order(&slot.slot, config.order), env, plan);
     }
-}
-
-/// The number of slots that may be updated at a time.
-fn width(config: &UpdateConfig) -> usize {
-    usize::try_from(config.parallelism).ok().filter(|width| *width > 0).unwrap_or(usize::MAX)
 }
 
 /// Removes waiting tasks that the update would not create now. When a lost node comes back, each of its slots has a
@@ -163,14 +147,18 @@ fn out_of_turn(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize) -
     let state = service.update_status.as_ref().map(|status| status.state);
     let config = config_of(service, state == Some(UpdateState::RollbackStarted));
     let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    let starts_first = |slot: &OccupiedSlot<'_>| input.order(&slot.slot, config.order) == UpdateOrder::StartFirst;
     let mut waiting: Vec<_> = slots.iter().filter_map(|slot| Some((slot, slot.waiting_successor(input)?))).collect();
     waiting.sort_by_key(|(slot, next)| (next.state, Reverse(slot.number)));
     // An image pull is not aborted. Its task is judged once it is prepared.
     waiting.retain(|(_, next)| !matches!(next.state, TaskState::Accepted | TaskState::Preparing));
-    let updating = slots.iter().filter(|slot| slot.is_updating(service)).count() + replaced;
-    let surplus =
-        if is_paused || canary::share(service).is_some() { updating } else { updating.saturating_sub(width(&config)) };
-    let starts_first = |slot: &OccupiedSlot<'_>| input.order(&slot.slot, config.order) == UpdateOrder::StartFirst;
+    let surplus = if is_paused || canary::share(service).is_some() {
+        waiting.len()
+    } else {
+        waiting.retain(|(slot, _)| slot.room == Room::Found || starts_first(slot));
+        let updating = slots.iter().filter(|slot| slot.uses_budget(service)).count() + replaced;
+        updating.saturating_sub(disruption::budget(service))
+    };
     let early = waiting.into_iter().enumerate().filter(|(rank, (slot, _))| *rank < surplus || starts_first(slot));
     early.filter_map(|(_, (slot, next))| remove(slot.occupant.newest, next)).collect()
 }
@@ -235,7 +223,14 @@ pub(super) fn config_of(service: &Service, is_rollback: bool) -> UpdateConfig {
 
 /// Stops the older tasks of slots whose newest task takes over.
 pub(super) fn stop_older(input: &Input<'_>, slots: &[OccupiedSlot<'_>], plan: &mut Plan) {
-    plan.groups.extend(slots.iter().flat_map(|slot| handover(input, slot)));
+    stop_older_within(input, slots, usize::MAX, plan);
+}
+
+/// At most `spare` tasks stop before their successors have a node.
+fn stop_older_within(input: &Input<'_>, slots: &[OccupiedSlot<'_>], spare: usize, plan: &mut Plan) {
+    let (cramped, others): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| matches!(slot.room, Room::Of(_)));
+    let due = others.into_iter().chain(cramped.into_iter().take(spare));
+    plan.groups.extend(due.flat_map(|slot| handover(input, slot)));
 }
 
 /// The stops of a slot's older tasks that are due.
@@ -249,7 +244,7 @@ pub(super) fn handover(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> Vec<Group>
             && (!slot.is_outdated(input.service) || row.spec_version == newest.spec_version)
             && ((slot.occupant.is_running && serves())
                 || (starts_after_others && newest.state >= TaskState::Ready)
-                || placement::needs_room_of(input.state, newest, *handle, row, starts_after_others))
+                || slot.room == Room::Of(*handle))
     };
     let stops = slot.tasks().filter(is_due).filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
     stops.map(Group::of).collect()
@@ -267,7 +262,8 @@ pub(super) fn replace(
     let service = input.service;
     // The task that serves until the new one takes over. Other tasks of the slot are stopped, to make room for the new
     // one.
-    let serves = |row: &TaskRow| row.is_live() && (order == UpdateOrder::StartFirst || row.is_running());
+    let serves =
+        |row: &TaskRow| row.is_running() || (order == UpdateOrder::StartFirst && row.is_live() && row.occupies_node());
     let stops = |keep: &dyn Fn(&TaskRow) -> bool| -> Vec<Change> {
         let others = slot.tasks().filter(|(_, row)| !keep(row));
         others.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown)).collect()

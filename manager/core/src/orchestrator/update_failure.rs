@@ -13,7 +13,7 @@ use skep_proto::model::service::UpdateConfig;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, TaskState, Timestamp};
 
-use super::{Input, in_place, warm_up};
+use super::{Input, in_place, start_up, warm_up};
 use crate::store::{State, TaskRow};
 
 pub(super) fn fails(input: &Input<'_>, handle: u32, row: &TaskRow, config: &UpdateConfig) -> bool {
@@ -26,7 +26,7 @@ pub(super) fn fails(input: &Input<'_>, handle: u32, row: &TaskRow, config: &Upda
         let is_replaced = row.state == TaskState::Failed
             && !service.spec.task.restarts_in_place
             && service.spec.task.restart.as_ref().is_none_or(|policy| policy.condition != RestartCondition::None);
-        return is_early && !(is_replaced && is_excused(ended));
+        return is_early && !(is_replaced && is_excused(ended)) && !start_up::is_retried(state, service, row, ended);
     }
     let is_starting = row.state < TaskState::Running;
     let crash_counts = |at: Timestamp| {

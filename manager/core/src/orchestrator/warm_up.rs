@@ -10,7 +10,7 @@ use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::{Part, Release};
-use skep_proto::model::{Service, Timestamp};
+use skep_proto::model::{Meta, Service, Timestamp};
 
 use super::rollout;
 use crate::store::State;
@@ -19,7 +19,7 @@ const WARM_UP: Duration = Duration::from_secs(60);
 
 pub fn excuses_crash(state: &State, service: &Service, at: Timestamp) -> bool {
     let name = &service.spec.annotations.name;
-    let Some(release) = last_release(state, service) else { return false };
+    let Some((_, release)) = last_release(state, service) else { return false };
     // Many files omit `depends_on`, so a service may need any service with data. A changed service is the exception:
     // its update must not wait for each service that merely shares its uploads.
     let may_need_data = release.services.get(name) != Some(&Part::Changed);
@@ -36,15 +36,18 @@ pub fn excuses_crash(state: &State, service: &Service, at: Timestamp) -> bool {
         .any(|other| may_need(other) && is_starting(state, other, at))
 }
 
-fn last_release(state: &State, service: &Service) -> Option<Release> {
+/// The last release that has written or awaited the service.
+pub(super) fn last_release(state: &State, service: &Service) -> Option<(Meta, Release)> {
     let stack = service.spec.annotations.labels.get(STACK_LABEL)?;
     let prefix = Kind::Release.path(stack, "");
     let all: Vec<_> = state.documents().named_with_prefix(&prefix).collect();
-    let mut newest_first = all.into_iter().rev().filter_map(|document| document.read::<Release>().ok());
-    newest_first.find(|release| release.services.contains_key(&service.spec.annotations.name))
+    let mut newest_first =
+        all.into_iter().rev().filter_map(|document| Some((document.meta, document.read::<Release>().ok()?)));
+    newest_first.find(|(_, release)| release.services.contains_key(&service.spec.annotations.name))
 }
 
-fn is_starting(state: &State, service: &Service, at: Timestamp) -> bool {
+/// Whether the service is starting, or had been ready for less than a minute at that time.
+pub(super) fn is_starting(state: &State, service: &Service, at: Timestamp) -> bool {
     let rollout = rollout::of(state, service, at);
     // A one-off that has completed counts as ready, too.
     let runs = state.services().reference(service.id).is_some_and(|own| state.count(own).running > 0);

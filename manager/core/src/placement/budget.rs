@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::labels::{LEAVE_VOLUMES_LABEL, STACK_LABEL};
+use skep_proto::labels::{FORCE_DRAIN_LABEL, LEAVE_VOLUMES_LABEL, STACK_LABEL};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::kube::budget::Budget;
 use skep_proto::model::kube::namespace::Namespace;
@@ -26,7 +26,7 @@ pub type Kept = BTreeMap<TaskId, Reason>;
 
 /// Whether a budget may concern the service now. It is cheap, and false for all services that kubectl did not create.
 pub fn is_draining(state: &State, reference: ServiceRef) -> bool {
-    let is_drained = |row: &TaskRow| ready_node(state, row).is_some_and(|n| n.spec.availability == Availability::Drain);
+    let is_drained = |row: &TaskRow| ready_node(state, row).is_some_and(is_drained_safely);
     state
         .services()
         .lookup(reference)
@@ -122,13 +122,17 @@ fn ready_node<'a>(state: &'a State, row: &TaskRow) -> Option<&'a Node> {
     state.nodes().lookup(row.node?).map(|node| &**node).filter(|node| node.state == NodeState::Ready)
 }
 
+fn is_drained_safely(node: &Node) -> bool {
+    node.spec.availability == Availability::Drain && !node.spec.annotations.labels.contains_key(FORCE_DRAIN_LABEL)
+}
+
 impl Pod<'_> {
     /// Returns the pod's position in the queue. Returns `None` unless a drain would stop the pod before its replacement
     /// runs.
     fn turn(&self, state: &State) -> Option<Turn> {
         let row = self.row;
         let spec = &self.service.spec;
-        let node = ready_node(state, row).filter(|node| node.spec.availability == Availability::Drain)?;
+        let node = ready_node(state, row).filter(|node| is_drained_safely(node))?;
         if !row.is_running()
             || !matches!(spec.mode, ServiceMode::Replicated { .. })
             || eviction::must_stop(state, row, node)

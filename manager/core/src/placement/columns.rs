@@ -15,77 +15,18 @@ use skep_proto::model::status::{FilterCount, MissingDriver, Reason, Rejections};
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 
-use super::filter::{Filter, allowances, plugins, runs_platform};
+pub(crate) use super::bits::Bits;
+use super::filter::{Filter, allowances, asks_for_pool, is_in_pool, plugins, runs_platform};
 use super::rank;
+use super::relations::{Placed, Relations};
 use crate::store::{HostPortKey, NodeRef, Reference, SharedSpec, State, Table};
 
 /// The maximum number of cached classes of specs. Beyond it, all classes are dropped, and rebuilt when they are needed.
 const MAX_CLASSES: usize = 4096;
-
-/// One bit for each node handle.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Bits(Vec<u64>);
-
-impl Bits {
-    /// Contains only that handle.
-    pub(crate) fn one(handle: u32) -> Self {
-        let mut bits = Self::default();
-        bits.set(handle, true);
-        bits
-    }
-
-    pub(crate) fn set(&mut self, handle: u32, is: bool) {
-        let word = handle as usize / 64;
-        let bit = 1u64 << (handle % 64);
-        if self.0.len() <= word {
-            self.0.resize(word + 1, 0);
-        }
-        if is {
-            self.0[word] |= bit;
-        } else {
-            self.0[word] &= !bit;
-        }
-    }
-
-    pub(crate) fn has(&self, handle: u32) -> bool {
-        self.0.get(handle as usize / 64).is_some_and(|word| word & (1 << (handle % 64)) != 0)
-    }
-
-    /// Removes the handles that `filter` lacks. Returns how many were removed.
-    fn and(&mut self, filter: &Self) -> usize {
-        let mut lost = 0;
-        for (at, word) in self.0.iter_mut().enumerate() {
-            let kept = *word & filter.0.get(at).copied().unwrap_or_default();
-            lost += (*word ^ kept).count_ones() as usize;
-            *word = kept;
-        }
-        lost
-    }
-
-    /// Removes the handles that do not pass. Returns how many were removed.
-    pub(crate) fn retain(&mut self, mut passes: impl FnMut(u32) -> bool) -> usize {
-        let refused: Vec<u32> = self.iter().filter(|handle| !passes(*handle)).collect();
-        refused.iter().for_each(|handle| self.set(*handle, false));
-        refused.len()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.iter().all(|word| *word == 0)
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> + '_ {
-        (0u32..).zip(&self.0).flat_map(|(at, word)| {
-            let mut left = *word;
-            std::iter::from_fn(move || {
-                (left != 0).then(|| {
-                    let bit = left.trailing_zeros();
-                    left &= left - 1;
-                    at * 64 + bit
-                })
-            })
-        })
-    }
-}
+/// The load of a node whose processors or memory are reserved completely.
+const FULL_LOAD: i64 = 1_000_000;
+/// The load that each task adds, whatever it reserves.
+const TASK_LOAD: i64 = FULL_LOAD / 100;
 
 /// What a spec requires of the node alone. Specs with the same requirements share bitmaps.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -167,12 +108,16 @@ pub struct Cache {
     present: Bits,
     ready: Bits,
     has_disk_space: Bits,
+    /// The nodes that belong to no pool.
+    for_all: Bits,
     nano_cpus: Vec<i64>,
     memory: Vec<i64>,
+    used_memory_percent: Vec<u32>,
+    pub(crate) relations: Relations,
     classes: BTreeMap<Class, Matches>,
     preferences: BTreeMap<String, Values>,
-    /// Whether the last plan saw an affinity between pods. Any task, and the labels in any document, may then decide a
-    /// placement.
+    /// Whether the last plan saw an affinity between pods or services. Any task, and the labels in any document, may
+    /// then decide a placement.
     pub(crate) has_affinity: bool,
 }
 
@@ -207,6 +152,8 @@ impl Cache {
         self.known.resize(handles, None);
         self.nano_cpus.resize(handles, 0);
         self.memory.resize(handles, 0);
+        self.used_memory_percent.resize(handles, 0);
+        self.relations.refresh(state);
         let earlier = std::mem::replace(&mut self.seen, state.nodes().clone());
         for handle in state.nodes().changed_since(&earlier).filter(|handle| (*handle as usize) < handles) {
             let at = handle as usize;
@@ -218,8 +165,11 @@ impl Cache {
             };
             self.ready.set(handle, node.is_some_and(is_ready));
             self.has_disk_space.set(handle, !node.is_some_and(Node::is_full));
+            self.for_all.set(handle, !node.is_some_and(is_in_pool));
             self.nano_cpus[at] = node.map_or(0, |n| n.description.nano_cpus);
             self.memory[at] = node.map_or(0, |n| n.description.memory);
+            let health = node.and_then(|n| n.description.health.as_ref());
+            self.used_memory_percent[at] = health.map_or(0, |health| health.used_memory_percent);
             for (class, matches) in &mut self.classes {
                 matches.update(class, handle, node);
             }
@@ -295,8 +245,13 @@ impl Refused {
 pub(crate) struct Columns {
     nano_cpus: Vec<i64>,
     memory: Vec<i64>,
+    all_nano_cpus: Vec<i64>,
+    all_memory: Vec<i64>,
+    used_memory_percent: Vec<u32>,
+    /// Recorded only while services have relations.
+    placed: Option<Vec<Placed>>,
     /// Tasks of all services.
-    pub tasks: Vec<u32>,
+    tasks: Vec<u32>,
     /// Generic resources used by this plan, by node and kind.
     generic: BTreeMap<(u32, String), u64>,
     /// Host-mode ports used by this plan.
@@ -307,6 +262,8 @@ pub(crate) struct Columns {
     left: BTreeMap<(u32, String), u64>,
     /// The task that is being placed may start on a node that is drained, paused or full.
     pub ignores_availability: bool,
+    /// The task that is being placed is bound to its data, and so may start in any pool and beside any service.
+    pub is_bound_to_data: bool,
 }
 
 impl Columns {
@@ -330,7 +287,12 @@ impl Columns {
             ports: BTreeSet::new(),
             leaving: None,
             left: BTreeMap::new(),
+            all_nano_cpus: cache.nano_cpus.clone(),
+            all_memory: cache.memory.clone(),
+            used_memory_percent: cache.used_memory_percent.clone(),
+            placed: cache.relations.exist().then(Vec::new),
             ignores_availability: false,
+            is_bound_to_data: false,
         }
     }
 
@@ -338,9 +300,7 @@ impl Columns {
     pub(crate) fn without(&mut self, node: u32, task: u32, spec: Option<&SharedSpec>) {
         self.leaving = Some(task);
         let Some(spec) = spec else { return };
-        let at = node as usize;
-        self.nano_cpus[at] = self.nano_cpus[at].saturating_add(spec.nano_cpus);
-        self.memory[at] = self.memory[at].saturating_add(spec.memory);
+        self.release(node, spec);
         for (kind, amount) in spec.generic() {
             self.left.insert((node, kind.clone()), *amount);
         }
@@ -366,20 +326,22 @@ impl Columns {
         if !self.ignores_availability {
             refused.add(Filter::Disk, alive.and(&cache.has_disk_space));
         }
-        if spec.nano_cpus > 0 || spec.memory > 0 || spec.generic().next().is_some() {
+        if spec.reserves() {
             refused.add(Filter::Resources, alive.retain(|handle| self.has_room(state, handle, spec)));
+        }
+        // Read the storage from the service's present record, because it can change without new tasks.
+        let storage = state.services().get(spec.service.id).and_then(|service| service.spec.storage.as_ref());
+        let has_host_paths = storage.is_some_and(|storage| !storage.nodes.is_empty());
+        if !(self.is_bound_to_data || has_host_paths || cache.for_all.covers(&alive) || asks_for_pool(&spec.task)) {
+            refused.add(Filter::Constraints, alive.and(&cache.for_all));
         }
         let matches = cache.matches(state, &spec.task);
         refused.add(Filter::Plugins, alive.and(&matches.has_plugins));
         refused.add(Filter::Constraints, alive.and(&matches.satisfies));
         refused.add(Filter::Platform, alive.and(&matches.runs));
-        // Read the storage from the service's present record, because it can change without new tasks.
-        if let Some(storage) = state.services().get(spec.service.id).and_then(|service| service.spec.storage.as_ref()) {
-            let node = |handle| state.nodes().at(handle);
-            if !storage.nodes.is_empty() {
-                refused
-                    .add(Filter::HostPaths, alive.retain(|handle| node(handle).is_some_and(|n| storage.allows(n.id))));
-            }
+        if has_host_paths && let Some(storage) = storage {
+            let has_them = |handle| state.nodes().at(handle).is_some_and(|node| storage.allows(node.id));
+            refused.add(Filter::HostPaths, alive.retain(has_them));
         }
         for (what, allows) in allowances(&spec.task).into_iter().zip(&matches.allows) {
             let filter = match what {
@@ -391,6 +353,11 @@ impl Columns {
         }
         if !spec.host_ports.is_empty() {
             refused.add(Filter::HostPorts, alive.retain(|handle| self.has_ports(state, handle, spec)));
+        }
+        if let Some(placed) = &self.placed
+            && !self.is_bound_to_data
+        {
+            cache.relations.retain(state, spec.service.id, placed, &mut alive, refused);
         }
         alive
     }
@@ -407,7 +374,6 @@ impl Columns {
     }
 
     fn has_room(&self, state: &State, handle: u32, spec: &SharedSpec) -> bool {
-        let at = handle as usize;
         let generic = || {
             // Most specs reserve no generic resources, and then the node is not looked up.
             let node = spec.generic().next().and_then(|_| state.nodes().at(handle));
@@ -420,9 +386,7 @@ impl Columns {
                 used.saturating_add(given).saturating_add(*amount) <= total
             })
         };
-        (spec.nano_cpus == 0 || spec.nano_cpus <= self.nano_cpus[at])
-            && (spec.memory == 0 || spec.memory <= self.memory[at])
-            && generic()
+        self.has_capacity(handle, spec) && generic()
     }
 
     fn has_ports(&self, state: &State, handle: u32, spec: &SharedSpec) -> bool {
@@ -435,41 +399,71 @@ impl Columns {
         })
     }
 
-    pub(crate) fn take(&mut self, handle: u32, spec: &SharedSpec) {
-        let at = handle as usize;
+    /// How busy a node is: the reserved share of its processors or its memory, whichever is larger, and a hundredth for
+    /// each task.
+    pub(crate) fn load(&self, node: u32) -> i64 {
+        self.reserved_share(node, 0, 0) + self.load_of_tasks(node)
+    }
+
+    pub(crate) fn load_with(&self, node: u32, spec: &SharedSpec) -> i64 {
+        self.reserved_share(node, spec.nano_cpus, spec.memory) + self.load_of_tasks(node) + TASK_LOAD
+    }
+
+    /// Like [`Self::load_with`], but memory that containers use counts as reserved. This keeps new tasks away from a
+    /// node. It moves no task away, because that task might take the memory along, and would move again.
+    pub(crate) fn measured_load_with(&self, node: u32, spec: &SharedSpec) -> i64 {
+        let used = i64::from(self.used_memory_percent[node as usize]) * FULL_LOAD / 100;
+        self.load_with(node, spec).max(used + self.load_of_tasks(node) + TASK_LOAD)
+    }
+
+    fn load_of_tasks(&self, node: u32) -> i64 {
+        i64::from(self.tasks[node as usize]) * TASK_LOAD
+    }
+
+    fn reserved_share(&self, node: u32, nano_cpus: i64, memory: i64) -> i64 {
+        let at = node as usize;
+        let share = |all: i64, free: i64, more: i64| {
+            let reserved = all.saturating_sub(free).saturating_add(more);
+            if reserved <= 0 { 0 } else { (reserved / (all / FULL_LOAD).max(1)).min(FULL_LOAD) }
+        };
+        let of_cpus = share(self.all_nano_cpus[at], self.nano_cpus[at], nano_cpus);
+        let of_memory = share(self.all_memory[at], self.memory[at], memory);
+        of_cpus.max(of_memory)
+    }
+
+    /// Whether the node has the processors and the memory for a task.
+    pub(crate) fn has_capacity(&self, node: u32, spec: &SharedSpec) -> bool {
+        let at = node as usize;
+        (spec.nano_cpus == 0 || spec.nano_cpus <= self.nano_cpus[at])
+            && (spec.memory == 0 || spec.memory <= self.memory[at])
+    }
+
+    /// Keeps the processors and the memory for a task from other tasks.
+    pub(crate) fn reserve(&mut self, node: u32, spec: &SharedSpec) {
+        let at = node as usize;
         self.nano_cpus[at] = self.nano_cpus[at].saturating_sub(spec.nano_cpus);
         self.memory[at] = self.memory[at].saturating_sub(spec.memory);
         self.tasks[at] += 1;
+    }
+
+    /// Undoes [`Self::reserve`], or treats a task as if it had exited.
+    pub(crate) fn release(&mut self, node: u32, spec: &SharedSpec) {
+        let at = node as usize;
+        self.nano_cpus[at] = self.nano_cpus[at].saturating_add(spec.nano_cpus);
+        self.memory[at] = self.memory[at].saturating_add(spec.memory);
+        self.tasks[at] = self.tasks[at].saturating_sub(1);
+    }
+
+    pub(crate) fn take(&mut self, handle: u32, spec: &SharedSpec) {
+        self.reserve(handle, spec);
+        if let Some(placed) = &mut self.placed {
+            placed.push(Placed { service: spec.service.id, node: handle });
+        }
         for (kind, amount) in spec.generic() {
             *self.generic.entry((handle, kind.clone())).or_default() += amount;
         }
         for &(protocol, port) in &spec.host_ports {
             self.ports.insert(HostPortKey { node: handle, protocol, port });
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn bitmaps_are_sets(a in prop::collection::btree_set(0u32..300, 0..80), b in prop::collection::btree_set(0u32..300, 0..80)) {
-            let bits = |set: &BTreeSet<u32>| {
-                let mut bits = Bits::default();
-                set.iter().for_each(|handle| bits.set(*handle, true));
-                bits
-            };
-            let mut both = bits(&a);
-            let lost = both.and(&bits(&b));
-            let wanted: Vec<u32> = a.intersection(&b).copied().collect();
-            prop_assert_eq!(lost, a.len() - wanted.len());
-            prop_assert_eq!(both.is_empty(), wanted.is_empty());
-            prop_assert!((0..300).all(|h| both.has(h) == wanted.contains(&h)));
-            prop_assert_eq!(both.iter().collect::<Vec<_>>(), wanted);
         }
     }
 }

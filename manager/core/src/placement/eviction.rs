@@ -1,5 +1,6 @@
 //! Whether a task can stay on its node.
 
+use skep_proto::labels::FORCE_DRAIN_LABEL;
 use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeState, Service, TaskState};
 
@@ -28,6 +29,24 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
     let is_drained = node.spec.availability == Availability::Drain && !returns();
     (is_drained || !fits() || must_stop(state, row, node) || awaits_network_in_vain(state, row))
         .then_some(MustMove::Unwanted)
+}
+
+/// How a drain treats a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Drain {
+    /// The task stops within its service's budget, and only if its replacement has a place.
+    Safe,
+    Forced,
+}
+
+/// `None` unless a drain is the only reason why the task must leave its node.
+pub(crate) fn drain_of(state: &State, row: &TaskRow) -> Option<Drain> {
+    let node = state.nodes().lookup(row.node?).filter(|node| node.spec.availability == Availability::Drain)?;
+    let may_stay = must_move(state, row) == Some(MustMove::Unwanted)
+        && state.spec_of(row).is_none_or(|spec| allows_staying(node, &spec.task))
+        && !must_stop(state, row, node);
+    let is_forced = node.spec.annotations.labels.contains_key(FORCE_DRAIN_LABEL);
+    may_stay.then_some(if is_forced { Drain::Forced } else { Drain::Safe })
 }
 
 /// Whether the task waits for the network namespace of a service that has since moved to other nodes.

@@ -3,9 +3,11 @@
 //! [`Filter`] lists the filters; `columns` applies them to all nodes at once. A node is
 //! counted at the first filter that refuses it, so the counts in an explanation add up to the number of nodes.
 
+use skep_proto::labels::POOL_LABEL;
 use skep_proto::model::constraint;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::task::Placement;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
@@ -28,7 +30,20 @@ pub(super) fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
 
 /// Whether a node may get a new task of `spec`, as far as that depends on the node alone.
 pub fn suits(node: &Node, spec: &TaskSpec) -> bool {
-    satisfies_placement(node, &spec.placement) && PodDetails::of_task(spec).is_none_or(|pod| pod.fits(node))
+    satisfies_placement(node, &spec.placement)
+        && PodDetails::of_task(spec).is_none_or(|pod| pod.fits(node))
+        && (!is_in_pool(node) || asks_for_pool(spec))
+}
+
+pub(super) fn is_in_pool(node: &Node) -> bool {
+    node.spec.annotations.labels.contains_key(POOL_LABEL)
+}
+
+/// Whether the nodes of pools may take the task. Its constraints or its affinity then say which of them.
+pub(super) fn asks_for_pool(spec: &TaskSpec) -> bool {
+    let names_pool = |term: &Selector| term.requirements.iter().any(|one| one.key == POOL_LABEL);
+    spec.placement.constraints.iter().any(|text| constraint::parse(text).is_ok_and(|one| one.asks_for_pool()))
+        || PodDetails::of_task(spec).is_some_and(|pod| pod.affinity.iter().any(names_pool))
 }
 
 /// Whether a task of `spec` that is on the node already may stay there, as far as that depends on the node alone.

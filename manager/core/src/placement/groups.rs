@@ -71,7 +71,7 @@ fn fit_one(state: &State, cache: &mut Cache, columns: &mut Columns, group: &Serv
         }
     }
     let is_preferred = |node: u32| state.nodes().at(node).is_some_and(|node| Some(node.id) == group.preferred);
-    let best = fitting.iter().min_by_key(|node| (!is_preferred(*node), columns.tasks[*node as usize], *node));
+    let best = fitting.iter().min_by_key(|node| (!is_preferred(*node), columns.load(*node), *node));
     let Some((handle, node)) = best.and_then(|handle| Some((handle, state.nodes().at(handle)?))) else {
         return GroupFit::NotTogether(Default::default());
     };

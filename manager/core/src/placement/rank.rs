@@ -1,13 +1,22 @@
-//! Ranks the nodes that fit.
+//! The score of a placement, and the steps that leave the best one.
 //!
-//! Spread preferences take precedence. They form a tree of domains, one for each value of a label, and a task goes to
-//! the branch with the fewest tasks of its service. Within a domain, a heap returns the best node first.
+//! Among the placements that satisfy the filters, the better one has, in this order:
+//!
+//! 1. a service's tasks more evenly in the *domains* of each spread preference, such as zones, the outermost first;
+//! 2. its tasks more evenly on the nodes;
+//! 3. the [load](super::columns::Columns::load) of all services more evenly on the nodes.
+//!
+//! The score counts the tasks on all nodes, also on those that take no further one, and no task that is about to end.
+//! So a new task goes where its *crowding*, the number of its service's tasks at each of these levels, is lowest
+//! ([`Domain`]), and a service that shrinks gives up the task with the highest ([`removal_order`]). A move is both.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use skep_proto::model::Node;
+
+use super::service_tasks::NodeTasks;
 
 /// The order of the fields is the ranking. The node is last, so that the order is total and deterministic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,9 +29,21 @@ pub(crate) struct Key {
     pub avoided: u32,
     /// Tasks of the service on the node.
     pub own: u32,
-    /// Tasks of all services on the node.
-    pub tasks: u32,
+    /// Other services run beside this one, and none of their tasks is on the node.
+    pub lacks_followers: bool,
+    /// The load of the node with the task. It is negated for a service that packs.
+    pub load: i64,
     pub node: u32,
+}
+
+/// The best node of a domain. The order of the fields is the ranking.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Choice {
+    /// A node on which the task keeps failing is no gain for any zone.
+    is_faulty: bool,
+    /// The service's tasks in each domain around the node, the outermost first.
+    pub in_domains: Vec<u32>,
+    pub key: Key,
 }
 
 /// The nodes that fit, arranged in domains.
@@ -30,8 +51,22 @@ pub(crate) struct Key {
 pub(crate) enum Domain {
     /// There are no further preferences.
     Nodes(BinaryHeap<Reverse<Key>>),
-    /// One domain for each value of a preference, with the number of the service's tasks in it.
-    Branches(Vec<(u32, Domain)>),
+    /// One for each value of a preference.
+    Branches(Vec<Branch>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Branch {
+    /// The service's tasks in it.
+    tasks: u32,
+    domain: Domain,
+}
+
+/// A slot that a shrinking service may give up.
+pub(crate) struct Replica<'a> {
+    pub slot: u32,
+    pub is_running: bool,
+    pub node: Option<&'a Node>,
 }
 
 /// What a preference spreads tasks over. The prefix is case-insensitive, the label's name is not (swarmkit).
@@ -66,21 +101,25 @@ pub fn value<'a>(preference: &str, node: &'a Node) -> &'a str {
 
 impl Domain {
     /// Arranges the nodes by the values of the preferences, the outermost first. A preference is a column that
-    /// contains, for each node, a small number for its value.
-    pub(crate) fn of(keys: Vec<Key>, preferences: &[&[u32]]) -> Self {
+    /// contains, for each node, a small number for its value. `present` has the service's tasks on all nodes.
+    pub(crate) fn of(keys: Vec<Key>, preferences: &[&[u32]], present: &[NodeTasks]) -> Self {
         let Some((first, rest)) = preferences.split_first() else {
             return Self::Nodes(keys.into_iter().map(Reverse).collect());
         };
-        let mut groups: Vec<Vec<Key>> = Vec::new();
+        let mut groups = BTreeMap::<u32, (Vec<Key>, Vec<NodeTasks>)>::new();
         for key in keys {
-            let value = first[key.node as usize] as usize;
-            if groups.len() <= value {
-                groups.resize_with(value + 1, Vec::new);
-            }
-            groups[value].push(key);
+            groups.entry(first[key.node as usize]).or_default().0.push(key);
         }
-        let branch = |keys: Vec<Key>| (keys.iter().map(|key| key.own).sum(), Self::of(keys, rest));
-        Self::Branches(groups.into_iter().filter(|keys| !keys.is_empty()).map(branch).collect())
+        for own in present {
+            if let Some((_, inside)) = first.get(own.node as usize).and_then(|value| groups.get_mut(value)) {
+                inside.push(*own);
+            }
+        }
+        let branch = |(keys, inside): (Vec<Key>, Vec<NodeTasks>)| Branch {
+            tasks: inside.iter().map(|own| own.tasks).sum(),
+            domain: Self::of(keys, rest, &inside),
+        };
+        Self::Branches(groups.into_values().map(branch).collect())
     }
 
     /// Takes the best node. `next_key` returns the node's key with the additional task; `None` if it cannot take
@@ -97,24 +136,86 @@ impl Domain {
                 Some(key.node)
             }
             Self::Branches(branches) => {
-                // Between domains with the same number of tasks, the better node decides.
-                let rank = |(own, domain): &(u32, Self)| Some((*own, domain.best()?));
-                let (_, best) = branches.iter().zip(0usize..).filter_map(|(b, at)| Some((rank(b)?, at))).min()?;
-                let (own, domain) = &mut branches[best];
-                let node = domain.place(next_key)?;
-                *own += 1;
+                let choices = branches.iter_mut().filter_map(|branch| Some((branch.best()?, branch)));
+                let (_, branch) = choices.min_by(|(one, _), (other, _)| one.cmp(other))?;
+                let node = branch.domain.place(next_key)?;
+                branch.tasks += 1;
                 Some(node)
             }
         }
     }
 
-    /// The key of the best node.
-    fn best(&self) -> Option<Key> {
+    pub(crate) fn best(&self) -> Option<Choice> {
         match self {
-            Self::Nodes(heap) => heap.peek().map(|Reverse(key)| *key),
-            Self::Branches(branches) => {
-                branches.iter().filter_map(|(own, domain)| Some((*own, domain.best()?))).min().map(|(_, key)| key)
-            }
+            Self::Nodes(heap) => heap.peek().map(|Reverse(key)| Choice {
+                is_faulty: key.failures > 0,
+                in_domains: Vec::new(),
+                key: *key,
+            }),
+            Self::Branches(branches) => branches.iter().filter_map(Branch::best).min(),
         }
     }
+}
+
+impl Branch {
+    fn best(&self) -> Option<Choice> {
+        let mut choice = self.domain.best()?;
+        choice.in_domains.insert(0, self.tasks);
+        Some(choice)
+    }
+}
+
+impl Choice {
+    pub(crate) fn crowding(&self) -> Vec<u32> {
+        [&self.in_domains[..], &[self.key.own]].concat()
+    }
+}
+
+/// The crowding of a task on `node`, where `present` has the other tasks of its service.
+pub(crate) fn crowding(node: u32, preferences: &[&[u32]], present: &[NodeTasks]) -> Vec<u32> {
+    let mut near = present.to_vec();
+    let mut counts = Vec::new();
+    for values in preferences {
+        near.retain(|other| values.get(other.node as usize) == values.get(node as usize));
+        counts.push(near.iter().map(|other| other.tasks).sum());
+    }
+    counts.push(near.iter().filter(|other| other.node == node).map(|own| own.tasks).sum());
+    counts
+}
+
+/// The slots in the order in which a service gives them up: those without a running task, then always the most crowded
+/// one that is left, and of equal ones that with the highest number.
+pub(crate) fn removal_order(replicas: &[Replica<'_>], preferences: &[String]) -> Vec<u32> {
+    /// The order of the fields is the order of removal.
+    #[derive(PartialEq, Eq, PartialOrd, Ord)]
+    struct Turn {
+        is_running: bool,
+        /// At each level so far, the tasks that are left when its turn comes.
+        left: Reverse<Vec<usize>>,
+        slot: Reverse<u32>,
+        /// Its domains and then its node. It is empty without a node.
+        path: Vec<String>,
+    }
+    let turn = |replica: &Replica<'_>| {
+        let path = replica.node.iter().flat_map(|node| {
+            let domains = preferences.iter().map(|preference| value(preference, node).to_owned());
+            domains.chain([node.id.to_string()])
+        });
+        let path = path.collect();
+        Turn { is_running: replica.is_running, left: Reverse(Vec::new()), slot: Reverse(replica.slot), path }
+    };
+    let mut turns: Vec<_> = replicas.iter().map(turn).collect();
+    // The order within each node decides that within each domain, and so on outwards.
+    for depth in (1..=preferences.len() + 1).rev() {
+        turns.sort_unstable();
+        let mut later = BTreeMap::new();
+        for turn in turns.iter_mut().rev() {
+            let Some(place) = turn.path.get(..depth) else { continue };
+            let count: &mut usize = later.entry(place.to_vec()).or_default();
+            *count += 1;
+            turn.left.0.insert(0, *count);
+        }
+    }
+    turns.sort_unstable();
+    turns.into_iter().map(|turn| turn.slot.0).collect()
 }

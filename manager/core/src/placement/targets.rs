@@ -77,20 +77,21 @@ impl<'a> Targets<'a> {
         let mut counted = None;
         for CurrentSpec { service, version, spec } in specs(state, tasks) {
             if counted.replace(service) != Some(service) {
-                own.count(state, service, version, self.now);
+                own.count(state, &self.cache, service, version, self.now);
                 self.expected.iter().filter(|(other, _)| *other == service).for_each(|(_, node)| own.take(*node));
             }
             let mut refused = Refused::default();
             fitting = columns.fitting(state, &mut self.cache, spec, &mut refused, Some(&fitting));
-            refused.add(Filter::MaxReplicas, fitting.retain(|node| own.allows(node, spec)));
+            refused.add(Filter::MaxReplicas, fitting.retain(|node| own.allows(node, spec, None)));
+            own.retain_even(state, spec, &mut fitting, &mut refused);
             if let Some(neighbours) = &self.neighbours {
                 let others = specs(state, tasks).filter(|other| other.service != service);
                 let others: Vec<_> = others.map(|other| Candidate::of_spec(other.service, other.version)).collect();
                 neighbours.retain(Candidate::of_spec(service, version), &others, &mut fitting, &mut refused);
             }
-            let keys = fitting.iter().map(|node| own.key(node, &columns)).collect();
-            best =
-                Domain::of(keys, &self.cache.preferences(state, &spec.task.placement.preferences)).place(&mut |_| None);
+            let keys = fitting.iter().map(|node| own.key(state, node, spec, &columns)).collect();
+            let preferences = self.cache.preferences(state, &spec.task.placement.preferences);
+            best = Domain::of(keys, &preferences, &own.by_node()).best().map(|choice| choice.key.node);
             if best.is_none() {
                 return Err(refused.explain(&spec.task).to_string());
             }

@@ -98,6 +98,7 @@ pub fn start_planners(runner: &mut impl Runner, lease_wait: LeaseWait, reports: 
     runner.run(Protector::new(lease_wait));
     runner.run(cron::Schedules);
     runner.run(orchestrator::Orchestrator::default());
+    runner.run(orchestrator::rebalance::Rebalancer::default());
     runner.run(Autoscaler::new(reports));
     runner.run(volumes::Recorder);
     runner.run(reaper::Reaper::default());

@@ -8,6 +8,7 @@ use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::{Cause, Failure, Part};
 
 use super::status::{self, end_of};
+use crate::orchestrator::start_up::is_retrying;
 use crate::orchestrator::warm_up::excuses_crash;
 use crate::release::{Member, STARTED, StoredRelease};
 use crate::view::View;
@@ -97,7 +98,7 @@ fn cause(state: &View, member: &Member, part: Part, since: Timestamp, now: Times
     } else if member.is_ready() {
         None
     } else if member.rollout.has_given_up {
-        Some(Cause::GaveUp)
+        (!is_retrying(&state.0, &member.service, now)).then_some(Cause::GaveUp)
     } else {
         let at = member.rollout.looping_at.filter(|at| *at >= since)?;
         (!excuses_crash(&state.0, &member.service, at.min(now))).then_some(Cause::CrashLoop)
@@ -140,6 +141,6 @@ fn failure(state: &View, member: &Member, cause: Cause, began: Timestamp, now: T
         (Cause::RolledBack | Cause::Paused, _) => message(),
         _ => status::of_service(state, member).summary(),
     };
-    let detail = skep_proto::text::clip(&detail).to_owned();
+    let detail = skep_proto::text::clip(&status::concealed(state, member, detail)).to_owned();
     Failure { task: task.map(|task| task.id.to_string()), ..Failure::new(cause, member.name(), detail) }
 }

@@ -1,6 +1,7 @@
 //! What a client that watches a release is shown.
 
 use serde::{Deserialize, Serialize};
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
@@ -62,6 +63,7 @@ pub fn of_release(state: &View, one: &StoredRelease, now: Timestamp) -> ReleaseS
             let trouble = activity(state, &member).unwrap_or(&status.trouble);
             status.trouble = with_old_tasks(old_tasks(state, &member), trouble);
         }
+        status.trouble = concealed(state, &member, status.trouble);
         status
     };
     ReleaseStatus {
@@ -69,6 +71,17 @@ pub fn of_release(state: &View, one: &StoredRelease, now: Timestamp) -> ReleaseS
         is_serving: is_serving(state, one, now),
         services: members.map(show).collect(),
     }
+}
+
+/// A node's error may quote any field of a spec, and verdicts end up in the logs of CI jobs.
+pub(super) fn concealed(state: &View, member: &Member, text: String) -> String {
+    if !text.is_empty()
+        && let Some(name) = member.service.spec.annotations.labels.get(STACK_LABEL)
+        && let Ok(stack) = state.stack(name)
+    {
+        return stack.conceal(&text);
+    }
+    text
 }
 
 fn is_serving(state: &View, one: &StoredRelease, now: Timestamp) -> bool {

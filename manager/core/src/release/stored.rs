@@ -43,6 +43,12 @@ impl StoredRelease {
         Self::each(state, stack).flatten().filter(|one| !one.release.is_unjudged).collect()
     }
 
+    /// The newest one that the leader judges.
+    pub fn last(state: &View, stack: &str) -> Option<Self> {
+        let newest_first = state.documents(&Kind::Release.path(stack, "")).into_iter().rev();
+        newest_first.filter_map(|document| Self::read(state, document).ok()).find(|one| !one.release.is_unjudged)
+    }
+
     pub fn numbered(state: &View, stack: &str, number: u64) -> Option<Self> {
         Self::read(state, state.document(&Release::path(stack, number))?).ok()
     }

@@ -2,7 +2,8 @@
 //!
 //! Tasks of one spec are placed as a batch. The filters of [`crate::placement`] select the nodes that can take a task,
 //! and a heap distributes the tasks evenly over them. If no node fits, the numbers of nodes that each filter
-//! refused explain why. A `window` limits the rate to what the nodes accept.
+//! refused explain why. A `window` limits the rate to what the nodes accept. Specs that compete for room take their
+//! turns in the order of `scarcity`, and one with a higher priority makes room by `displacement`.
 //!
 //! Guarantees:
 //! - The store checks the node's state, its resources and its host ports again when it applies an assignment, so a plan
@@ -10,18 +11,23 @@
 //! - A quarter of the window goes to the newest specs, so a replacement does not wait for a whole burst of tasks.
 //! - A panic while one spec is placed becomes the explanation of that spec, and does not stop the others.
 
+mod displacement;
+mod scarcity;
 #[cfg(test)]
 mod tests;
 mod window;
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::model::kube::placement::labels;
 use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeState, TaskState, Timestamp};
-use window::{Room, Window};
+
+use self::displacement::Victims;
+use self::scarcity::{Contest, Turn};
+use self::window::{Room, Window};
 
 use crate::placement::affinity::{Candidate, Neighbours};
 use crate::placement::columns::{Bits, Columns, Refused};
@@ -32,7 +38,7 @@ use crate::placement::location::{self, Location, Locator, Query};
 use crate::placement::rank::{Domain, Key};
 use crate::placement::service_tasks::{ROUND, ServiceTasks};
 use crate::placement::writers::RemovedWriters;
-use crate::placement::{eviction, filter_by_affinity, mounts};
+use crate::placement::{eviction, filter_by_affinity, mounts, settings, succession};
 use crate::reconcile::{Env, Plan, Planner, isolate};
 use crate::store::{
     Change, ExplainedSpec, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched,
@@ -97,14 +103,20 @@ fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) ->
     }
     cache.refresh(state);
     let neighbours = Neighbours::of(state);
-    cache.has_affinity = neighbours.is_some();
+    cache.has_affinity = neighbours.is_some() || cache.relations.exist();
+    let mut columns = Columns::of(state, cache);
+    let contest = Contest::of(state, cache, &mut columns);
+    let turns = contest.turns();
     let mut round = Round {
         neighbours,
+        contest,
+        victims: None,
         distance: None,
         state,
         now,
-        columns: Columns::of(state, cache),
+        columns,
         own: ServiceTasks::default(),
+        placed: BTreeMap::new(),
         volumes: Locator::default(),
         removed: OnceCell::new(),
         tried: BTreeSet::new(),
@@ -113,9 +125,10 @@ fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) ->
         plan,
     };
     // A share goes to the newest tasks, so that a replacement does not wait for a whole burst.
-    let has_tried_all = round.place_until(room.tasks - room.tasks / 4, state.unplaced_specs())
-        || round.place_until(room.tasks / 4, state.newest_unplaced_specs());
-    if !has_tried_all || window::assigned(&round.plan.groups).count() >= ROUND {
+    let oldest_first = turns.into_iter().chain(state.unplaced_specs().map(Turn::whole));
+    let has_tried_all = round.place_until(room.tasks - room.tasks / 4, oldest_first)
+        || round.place_until(room.tasks / 4, state.newest_unplaced_specs().map(Turn::whole));
+    if !has_tried_all || round.contest.has_postponed() || window::assigned(&round.plan.groups).count() >= ROUND {
         round.plan.recheck(now.after(WINDOW_POLL));
     }
     round.plan
@@ -138,31 +151,37 @@ struct Round<'a> {
     cache: &'a mut Cache,
     columns: Columns,
     own: ServiceTasks,
+    /// The nodes that this round has given tasks of each service.
+    placed: BTreeMap<ServiceRef, Vec<u32>>,
     volumes: Locator,
     removed: OnceCell<RemovedWriters<'a>>,
     /// The specs that have had their turn.
     tried: BTreeSet<(ServiceRef, u64)>,
     room: &'a Room,
+    contest: Contest,
+    /// Built when the first task finds no room.
+    victims: Option<Victims<'a>>,
     neighbours: Option<Neighbours<'a>>,
     /// Built when the first pod is placed.
     distance: Option<Distance<'a>>,
     plan: Plan,
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
     /// Places the tasks of one spec after the other, until `count` are placed. Returns whether no spec is left.
-    fn place_until(&mut self, count: usize, specs: impl Iterator<Item = (ServiceRef, u64)>) -> bool {
+    fn place_until(&mut self, count: usize, turns: impl Iterator<Item = Turn>) -> bool {
         let mut placed = 0;
-        for (service, version) in specs {
+        for turn in turns {
+            let Turn { service, version, .. } = turn;
             if placed >= count {
                 return false;
             }
-            if !self.tried.insert((service, version)) {
+            if !self.tried.insert((service, version)) || self.contest.must_wait(turn) {
                 continue;
             }
             let before = self.plan.groups.len();
             // One spec that cannot be placed because of a defect must not stop the others.
-            if let Err(defect) = isolate(|| self.place(service, version)) {
+            if let Err(defect) = isolate(|| self.take_turn(turn)) {
                 let reason = Reason::other(format!("the scheduler failed, which is a defect of skep: {defect}"));
                 self.plan.groups.extend(self.state.explain_spec(service, version, Some(&reason)).map(Group::of));
             }
@@ -176,11 +195,26 @@ impl Round<'_> {
         true
     }
 
-    fn place(&mut self, service: ServiceRef, version: u64) {
+    fn take_turn(&mut self, turn: Turn) {
+        let mut rows = Contest::waiting(self.state, turn);
+        let has_more = rows.len() > turn.tasks;
+        rows.truncate(turn.tasks);
+        let before = self.plan.groups.len();
+        self.place(turn.service, turn.version, rows.clone());
+        let assigned: BTreeSet<_> = window::assigned(&self.plan.groups[before..]).map(Reference::handle).collect();
+        let nodes = self.plan.groups[before..].iter().flat_map(|group| &group.changes).filter_map(assigned_node);
+        self.placed.entry(turn.service).or_default().extend(nodes.map(Reference::handle));
+        if has_more && !assigned.is_empty() {
+            self.contest.postpone_rest(turn);
+        }
+        rows.retain(|(handle, _)| !assigned.contains(handle));
+        self.make_room(turn, &rows);
+    }
+
+    fn place(&mut self, service: ServiceRef, version: u64, rows: Vec<(u32, &TaskRow)>) {
         let state = self.state;
         let Some((spec, record)) = state.spec(service, version).zip(state.services().lookup(service)) else { return };
         let query = Query { state, reference: service, service: record, spec: &spec.task, slot: 0, now: self.now };
-        let rows: Vec<(u32, &TaskRow)> = state.unplaced_of(service, version).take(ROUND).collect();
         if spec.task.written().next().is_some() {
             // Wait for the tasks of removed services that write to this storage; their exit triggers another plan. No
             // reason is stored, because clients would interpret it as a lack of nodes.
@@ -193,7 +227,7 @@ impl Round<'_> {
         let mut counted = false;
         for (handle, row) in bound {
             if !std::mem::replace(&mut counted, true) {
-                self.own.count(state, service, version, self.now);
+                self.count_own(service, version);
             }
             self.place_bound(handle, row, spec, query);
         }
@@ -203,14 +237,18 @@ impl Round<'_> {
         if unbound.is_empty() {
             return;
         }
-        unbound.sort_unstable_by_key(|(handle, row)| (row.slot, *handle));
         let has_volume = mounts::is_bound(&spec.task, record);
         let concerns = |all: &Neighbours<'_>| unbound.iter().any(|(_, row)| all.concerns(Candidate::of(service, row)));
         let avoids_others =
             distance::concerns(record) && self.distance.get_or_insert_with(|| Distance::of(state)).has_others(service);
-        if has_volume || avoids_others || self.neighbours.as_ref().is_some_and(concerns) {
+        // The place of a task that stops first is free only for its own successor.
+        let inherits_place =
+            spec.task.placement.max_replicas > 0 && unbound.iter().any(|(_, row)| vacated_for(state, row).is_some());
+        let has_strict_zones = settings::max_skew(record).is_some();
+        let has_affinity = self.neighbours.as_ref().is_some_and(concerns);
+        if has_volume || avoids_others || inherits_place || has_strict_zones || has_affinity {
             if !counted {
-                self.own.count(state, service, version, self.now);
+                self.count_own(service, version);
             }
             for (handle, row) in unbound {
                 let mut refused = Refused::default();
@@ -228,7 +266,7 @@ impl Round<'_> {
         // If no node fits, the service's other tasks need not be counted.
         if !fitting.is_empty() {
             if !counted {
-                self.own.count(state, service, version, self.now);
+                self.count_own(service, version);
             }
             placed = self.place_on(&fitting, &unbound, spec, None, &mut refused);
         }
@@ -236,6 +274,12 @@ impl Round<'_> {
         unbound[placed..].iter().for_each(|(handle, row)| self.explain_task(*handle, row, None));
         let reason = (placed < unbound.len()).then(|| refused.explain(&spec.task));
         self.plan.groups.extend(state.explain_spec(service, version, reason.as_ref()).map(Group::of));
+    }
+
+    /// Counts the tasks of a service, with those of its other specs that this round has placed.
+    fn count_own(&mut self, service: ServiceRef, version: u64) {
+        self.own.count(self.state, self.cache, service, version, self.now);
+        self.placed.get(&service).into_iter().flatten().for_each(|node| self.own.take(*node));
     }
 
     /// Whether a member's task waits for an earlier task to exit. That exit triggers another plan.
@@ -266,35 +310,29 @@ impl Round<'_> {
         let state = self.state;
         let columns = &mut self.columns;
         let own = &mut self.own;
-        let (allowed, full): (Vec<u32>, Vec<u32>) = fitting.iter().partition(|handle| own.allows(*handle, spec));
-        refused.add(Filter::MaxReplicas, full.len());
-        let needs_api = spec.service.spec.mounts().any(skep_proto::model::container::Mount::is_docker_socket);
-        // Under Swarm's life cycle, a host's own socket is as good as a manager's.
-        let is_worker = |node| {
-            state.nodes().at(node).is_some_and(|node| {
-                node.manager.is_none() && (spec.task.restarts_in_place || node.description.lacks_docker_socket())
-            })
+        let vacated = match tasks {
+            [(_, row)] if spec.task.placement.max_replicas > 0 => vacated_for(state, row),
+            _ => None,
         };
+        let (allowed, full): (Vec<u32>, Vec<u32>) = fitting.iter().partition(|node| own.allows(*node, spec, vacated));
+        refused.add(Filter::MaxReplicas, full.len());
         let weight = |node| avoided.and_then(|all| Some(all.weight(&labels(state.nodes().at(node)?)))).unwrap_or(0);
-        let keys = allowed.into_iter().map(|node| Key {
-            lacks_cluster_api: needs_api && is_worker(node),
-            avoided: weight(node),
-            ..own.key(node, columns)
-        });
+        let keys = allowed.into_iter().map(|node| Key { avoided: weight(node), ..own.key(state, node, spec, columns) });
         let preferences = self.cache.preferences(state, &spec.task.placement.preferences);
-        let mut nodes = Domain::of(keys.collect(), &preferences);
+        let present = if preferences.is_empty() { Vec::new() } else { own.by_node() };
+        let mut nodes = Domain::of(keys.collect(), &preferences, &present);
         let mut placed = 0;
         for (handle, row) in tasks {
             let node = nodes.place(&mut |key| {
                 columns.take(key.node, spec);
                 own.take(key.node);
                 let filter = columns.refusal(state, key.node, spec);
-                let filter = filter.or_else(|| (!own.allows(key.node, spec)).then_some(Filter::MaxReplicas));
+                let filter = filter.or_else(|| (!own.allows(key.node, spec, None)).then_some(Filter::MaxReplicas));
                 if let Some(filter) = filter {
                     refused.add(filter, 1);
                     return None;
                 }
-                Some(Key { own: key.own + 1, tasks: key.tasks + 1, ..key })
+                Some(Key { avoided: key.avoided, ..own.key(state, key.node, spec, columns) })
             });
             let Some(node) = node.and_then(|node| self.cache.node(node)) else { break };
             self.plan.groups.push(assign(*handle, row, node, self.neighbours.as_mut()));
@@ -328,7 +366,9 @@ impl Round<'_> {
         nodes.iter().for_each(|node| within.set(node.handle(), true));
         let mut refused = Refused::default();
         self.columns.ignores_availability = required.is_some() && returns(query, handle, row, &nodes);
+        self.columns.is_bound_to_data = required.is_some();
         let mut placed = self.place_within(Some(&within), handle, row, spec, &mut refused);
+        self.columns.is_bound_to_data = false;
         self.columns.ignores_availability = false;
         if placed.is_none() && required.is_none() {
             refused = Refused::default();
@@ -384,14 +424,15 @@ impl Round<'_> {
     ) -> Option<NodeRef> {
         let mut fitting = self.columns.fitting(self.state, self.cache, spec, refused, nodes);
         filter_by_affinity(self.neighbours.as_ref(), row, &mut fitting, refused);
+        // A task that is bound to its data has no other zone.
+        if !self.columns.is_bound_to_data {
+            self.own.retain_even(self.state, spec, &mut fitting, refused);
+        }
         let before = self.plan.groups.len();
         let distance = self.distance.as_ref().zip(row.service).filter(|(all, service)| all.has_others(*service));
         let avoided = distance.map(|(all, service)| all.avoided_by(Pod { service, slot: row.slot }));
         self.place_on(&fitting, &[(handle, row)], spec, avoided.as_ref(), refused);
-        self.plan.groups[before..].iter().flat_map(|group| &group.changes).find_map(|change| match change {
-            Change::Assign { node, .. } => Some(*node),
-            _ => None,
-        })
+        self.plan.groups[before..].iter().flat_map(|group| &group.changes).find_map(assigned_node)
     }
 
     /// Places a task that has its node already, because its service is global. It only has to fit there.
@@ -400,11 +441,14 @@ impl Round<'_> {
         if has_stopping_writer(query, node) {
             return;
         }
+        if self.contest.claim(query.reference, node) {
+            self.columns.release(node.handle(), spec);
+        }
         let only = Bits::one(node.handle());
         let mut refused = Refused::default();
         let mut fits = self.columns.fitting(self.state, self.cache, spec, &mut refused, Some(&only));
         filter_by_affinity(self.neighbours.as_ref(), row, &mut fits, &mut refused);
-        if !self.own.allows(node.handle(), spec) {
+        if !self.own.allows(node.handle(), spec, vacated_for(self.state, row)) {
             refused.add(Filter::MaxReplicas, 1);
             fits = Bits::default();
         }
@@ -416,6 +460,14 @@ impl Round<'_> {
         }
         self.explain_task(handle, row, Some(refused.explain(&spec.task)));
     }
+}
+
+/// The node of the task that stops before this one starts.
+fn vacated_for(state: &State, row: &TaskRow) -> Option<u32> {
+    if row.desired != TaskState::Ready {
+        return None;
+    }
+    Some(succession::predecessor(state, row)?.node?.handle())
 }
 
 /// Whether the task must wait until another task on `node` has stopped writing. If the node is down, the task waits
@@ -432,6 +484,13 @@ fn returns(query: Query<'_>, handle: u32, row: &TaskRow, nodes: &[NodeRef]) -> b
     let mut others = state.rows_in_slot(query.reference, query.slot).filter(|(other, _)| *other != handle);
     nodes.iter().all(|node| state.nodes().lookup(*node).is_some_and(|node| eviction::may_return(state, row, node)))
         && others.all(|(_, other)| !other.is_live())
+}
+
+fn assigned_node(change: &Change) -> Option<NodeRef> {
+    match change {
+        Change::Assign { node, .. } => Some(*node),
+        _ => None,
+    }
 }
 
 fn assign(handle: u32, row: &TaskRow, node: NodeRef, neighbours: Option<&mut Neighbours<'_>>) -> Group {

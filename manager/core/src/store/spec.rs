@@ -23,6 +23,11 @@ pub struct SharedSpec {
 }
 
 impl SharedSpec {
+    /// Whether a task reserves processors, memory or generic resources.
+    pub fn reserves(&self) -> bool {
+        self.nano_cpus > 0 || self.memory > 0 || self.generic().next().is_some()
+    }
+
     pub(crate) fn of(service: &Arc<Service>) -> Self {
         let reservations = service.spec.task.resources.reservations.as_ref();
         Self {

@@ -26,15 +26,13 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::container::Driver;
-use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{Endpoint, EndpointSpec};
-use skep_proto::model::status::TaskPhase;
 use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{
     Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, Meta, Network, NetworkId, NetworkSpec,
     Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, Service, ServiceId, ServiceMode, ServiceSpec, Task,
-    TaskSpec, TaskState, TaskStatus, Timestamp,
+    TaskSpec, TaskState, Timestamp,
 };
 
 use self::planners::Planners;
@@ -334,28 +332,7 @@ impl World {
 
     /// The status changes with which agents bring tasks to their desired state.
     pub fn agent_reports(&self) -> Vec<Group> {
-        let state = self.view();
-        let mut groups = Vec::new();
-        for (handle, row) in state.rows() {
-            let node = row.node.and_then(|n| state.nodes().lookup(n));
-            if node.is_none_or(|n| n.state != NodeState::Ready)
-                || row.state < TaskState::Assigned
-                || row.state.is_terminal()
-            {
-                continue;
-            }
-            let to = match row.desired {
-                TaskState::Ready if row.state < TaskState::Ready => TaskState::Ready,
-                TaskState::Running if row.state < TaskState::Running => TaskState::Running,
-                TaskState::Shutdown | TaskState::Remove => TaskState::Shutdown,
-                _ => continue,
-            };
-            let has_details = state.spec_of(row).is_some_and(|spec| PodDetails::of_task(&spec.task).is_some());
-            let pod = (has_details && to == TaskState::Running).then(|| TaskPhase::Ready.into());
-            let status = TaskStatus { pod, ..TaskStatus::new(to, self.now) };
-            groups.extend(state.report_status(row.reference(handle), &status).map(Group::of));
-        }
-        groups
+        crate::what_if::instant_reports(&self.view(), self.now)
     }
 
     /// Reports that a task has terminated by itself.

@@ -252,9 +252,18 @@ fn explain(overview: &Overview, service: &ServiceOverview, attempts: usize) -> S
                 if lost.len() == 1 { "is" } else { "are" }
             )
         }
+        (None, Some(last)) if last.status.state == TaskState::Rejected && is_restarted(service) => {
+            format!("its node has rejected it, and it is tried again: {}", end(last))
+        }
         (None, Some(last)) => format!("its last task is not replaced, {}", end(last)),
         (None, None) => "it has no task".into(),
     }
+}
+
+fn is_restarted(service: &ServiceOverview) -> bool {
+    let policy = service.service.spec.task.restart.clone().unwrap_or_default();
+    policy.condition != skep_proto::model::task::RestartCondition::None
+        && policy.max_attempts.is_none_or(|most| most == 0)
 }
 
 fn end(task: &Task) -> String {

@@ -1,10 +1,12 @@
 //! Why the scheduler finds no node for a task, and what would help.
 
+use std::collections::BTreeSet;
+
 use skep_proto::command_line::quote;
-use skep_proto::model::Availability;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 use skep_proto::model::status::{Filter, Reason, Rejections};
+use skep_proto::model::{Availability, ServiceMode, TaskState};
 
 use crate::overview::{CpuAndMemory, NodeOverview, Overview, ServiceOverview};
 use skep_proto::quantity::{bytes, count, cpus};
@@ -83,7 +85,13 @@ fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) ->
 fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> Diagnosis {
     let wanted = service.service.spec.task.resources.reservations.clone().unwrap_or_default();
     let size = |n: i64| bytes(u64::try_from(n).unwrap_or(0));
-    let available = overview.nodes.iter().filter(|node| node.is_available());
+    // A task of a global service can use only its own node.
+    let is_global = service.service.spec.mode == ServiceMode::Global;
+    let waiting =
+        service.tasks.iter().filter(|task| task.status.state == TaskState::Pending && task.status.reason.is_some());
+    let lacking: BTreeSet<_> = waiting.filter_map(|task| task.node).collect();
+    let is_concerned = |node: &NodeOverview| node.is_available() && (!is_global || lacking.contains(&node.node.id));
+    let available = overview.nodes.iter().filter(|node| is_concerned(node));
     // By what is scarce for this service.
     let most = available.max_by_key(|node| {
         let CpuAndMemory { nano_cpus: cpu, memory } = node.free();
@@ -102,9 +110,18 @@ fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> D
     }
     needs.extend(wanted.generic.iter().map(|(kind, n)| count(usize::try_from(*n).unwrap_or(usize::MAX), kind)));
     let name = quote(service.name());
-    let reserve = if wanted.memory > 0 { "--reserve-memory 256M" } else { "--reserve-cpu 0.5" };
+    let reserve = if wanted.memory > 0 {
+        format!("--reserve-memory {}M", (wanted.memory >> 21).clamp(1, 256))
+    } else {
+        format!("--reserve-cpu {}", cpus((wanted.nano_cpus / 2).clamp(10_000_000, 500_000_000)))
+    };
+    let needs = needs.join(" and ");
+    let short = match most {
+        Some(node) if is_global => format!("node {} has less than {needs} left", node.name()),
+        Some(_) | None => format!("no node has {needs} left"),
+    };
     Diagnosis {
-        short: format!("no node has {} left", needs.join(" and ")),
+        short,
         cause: format!("{cause}{}", largest.unwrap_or_default()),
         advice: vec![
             Advice::command("Reserve less", format!("skep service update {reserve} {name}")),

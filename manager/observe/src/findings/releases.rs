@@ -1,4 +1,5 @@
-//! Releases that were undone. Their services run, so nothing else shows the failure.
+//! Releases that were undone, and stored variables that no release has brought in. The services run, so nothing else
+//! shows these faults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::stack::release::{Cause, Release, State};
 use skep_proto::model::{Document, Meta};
+use skep_proto::text::listed;
 
 use crate::overview::{Audience, Overview};
 
@@ -29,6 +31,26 @@ pub fn last(state: &View, audience: Audience) -> BTreeMap<String, (Meta, Release
 }
 
 pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
+    undone(overview).chain(unreleased_variables(overview))
+}
+
+fn unreleased_variables(overview: &Overview) -> impl Iterator<Item = Finding> {
+    overview.releases.iter().filter_map(|(stack, (meta, release))| {
+        let names: Vec<_> = release.unreleased.iter().cloned().collect();
+        let is_shown = !names.is_empty() && overview.services_of(stack).next().is_some();
+        is_shown.then(|| Finding {
+            outcome: Outcome::Warning,
+            topic: format!("variables-{stack}"),
+            problem: format!("The stack {stack} runs without the stored value of {}", listed(&names, "and")),
+            cause: "The value was stored without a release, or its release has not reached all services.".to_owned(),
+            advice: vec![Advice::command("Release the stored values, in the project's directory", "skep apply")],
+            since: meta.updated_at,
+            ..Finding::new(Code::VariablesNotReleased, Object::Stack(stack.clone()))
+        })
+    })
+}
+
+fn undone(overview: &Overview) -> impl Iterator<Item = Finding> {
     overview.releases.iter().filter_map(|(stack, (meta, release))| {
         let State::Undone(failure) = &release.state else { return None };
         let since = failure.undo.began.unwrap_or(meta.created_at);

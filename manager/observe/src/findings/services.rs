@@ -44,6 +44,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         members::crowded(overview, service),
         workloads::failed_job(service),
         workloads::not_ready(overview, service),
+        super::redundancy::replicas_together(overview, service),
     ];
     // The first of the worst, so that a warning hides no failure.
     let mut found = candidates.into_iter().flatten().min_by_key(|finding| Reverse(finding.outcome))?;
@@ -58,7 +59,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
 
 /// Whether a service's main finding can be the reason why none of its tasks serves.
 pub fn explains_outage(code: &Code) -> bool {
-    !matches!(code, Code::UpdateRolledBack | Code::ServiceBlocksDrain | Code::MembersShareNode)
+    !matches!(code, Code::UpdateRolledBack | Code::ServiceBlocksDrain | Code::MembersShareNode | Code::ReplicasTogether)
 }
 
 /// The outage comes first: the finding of a paused update says that the other tasks keep running.

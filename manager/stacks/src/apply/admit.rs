@@ -1,5 +1,6 @@
 //! The first stage of an apply: what needs neither a node nor a plan. Pure.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::Checkout;
+use skep_proto::text::listed;
 
 use crate::pins::OpenImages;
 use crate::pulls::{self, Due};
@@ -64,12 +66,27 @@ fn admit(
         let history = revisions.history(state, &request.wanted.name)?;
         values = current::apply(&mut request, &history, state)?;
     }
+    if limit.is_some() {
+        check_unchanged_store(&request)?;
+    }
     if limit.is_some() && request.earlier_values.is_none() {
         forget_unstored(&mut request.wanted, state)?;
     }
     let open_images = OpenImages::of(&request, &revisions, state);
     let due_pulls = pulls::due(&request, state);
     Ok(Continue(Admitted { request, revisions, open_images, due_pulls, values }))
+}
+
+/// A replaced value may have leaked, so a limited client must not bring it back.
+fn check_unchanged_store(request: &Request) -> Result<(), StackError> {
+    let names: Vec<_> = request.earlier_values.iter().flat_map(BTreeMap::keys).cloned().collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(StackError::Forbidden(format!(
+        "this rollback would only change the stored value of {}, and that needs an admin",
+        listed(&names, "and")
+    )))
 }
 
 /// An undo stores the variables of an earlier revision again. Only admins may choose their values, so the revision of a
@@ -132,12 +149,14 @@ pub fn check(request: &Request) -> Result<(), StackError> {
 #[cfg(test)]
 mod tests {
     use skep_proto::model::document::Stored;
+    use skep_proto::model::repository::Confidential;
     use skep_proto::model::stack::Stack;
     use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
     use skep_proto::model::stack::wanted::checkout::{FileIdentity, PathKind};
 
     use super::*;
-    use crate::testing::Cluster;
+    use crate::testing::{Cluster, STACK, SharedCluster};
+    use crate::{Rollback, VariablesRequest};
 
     const IDENTITY: Option<FileIdentity> = Some(FileIdentity { device: 1, inode: 2 });
 
@@ -179,6 +198,24 @@ mod tests {
         let limit = StackLimit::of_repository(cluster.stack, &state);
         let Continue(admitted) = admit(request, Some(&limit), &state).unwrap() else { panic!("it is refused") };
         assert!(admitted.request.wanted.sources.unwrap().stored.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_limited_client_cannot_bring_back_a_replaced_value() {
+        let mut cluster = Cluster::new();
+        let mut first = cluster.request("services: {web: {image: x, environment: {A: '${A:-}'}}}");
+        first.wanted.sources.as_mut().unwrap().is_limited = true;
+        cluster.run(first);
+        let shared = SharedCluster::of(cluster);
+        let stacks = shared.stacks();
+        let set = [("A".to_owned(), Confidential("new".into()))].into();
+        stacks.change_variables(STACK, VariablesRequest { set, ..VariablesRequest::default() }).await.unwrap();
+        shared.cluster.lock().pass(60);
+        let request = stacks.rollback(STACK, Rollback { revision: Some(1), keep_secrets: false }).await.unwrap();
+        let state = stacks.documents.state();
+        assert!(admit(request.clone(), None, &state).is_ok());
+        let refusal = admit(request, Some(&StackLimit::of_repository(STACK, &state)), &state).err().unwrap();
+        assert!(refusal.to_string().contains("stored value of A, and that needs an admin"), "{refusal}");
     }
 
     #[test]

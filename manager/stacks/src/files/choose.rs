@@ -21,6 +21,8 @@ pub struct Chooser<'a> {
     pub decision: u64,
     pub accepted_losses: &'a BTreeSet<String>,
     pub is_commit: bool,
+    /// The last revision was applied from another directory.
+    pub is_other_checkout: bool,
     pub is_dry_run: bool,
 }
 
@@ -182,8 +184,10 @@ impl Chooser<'_> {
             return Ok(Outcome { refusal: Some(reasons.join("; ")), ..Outcome::unchanged() });
         }
         let is_copy = tree.places.is_empty();
+        // A checkout with ignored files of its own has built them, and their names may differ from build to build.
+        let is_bare_clone = self.is_commit || (self.is_other_checkout && !proposal.has_ignored_files());
         let lost = match is_copy {
-            true if self.is_commit => proposal.ignored_and_gone(),
+            true if is_bare_clone => proposal.ignored_and_gone(),
             true => Sample::default(),
             false if is_compared => found.lost,
             false => proposal.lost(keeps_untracked),
@@ -191,7 +195,7 @@ impl Chooser<'_> {
         let has_consent = were_tracked && lost.count <= proposal.lost(false).count;
         if lost.count > 0 && !has_consent {
             outcome.loss = Some(match is_copy {
-                true => text::not_in_commit(path, &lost),
+                true => text::not_in_clone(path, &lost),
                 false => text::lost(path, &lost, proposal.lacks_tracking()),
             });
         }

@@ -16,6 +16,8 @@ pub struct Known {
     pub earlier: Vec<SentPart>,
     /// The ids of the listings that were sent from commits. Git tracked all of their files.
     pub of_commits: BTreeSet<String>,
+    /// The project directory of the last revision.
+    pub directory: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +41,7 @@ impl Known {
         let commits = history.revisions.iter().filter(|revision| revision.source.starts_with("commit "));
         let files = commits.flat_map(|revision| revision.wanted.services.values()).flat_map(in_spec);
         known.of_commits = files.flat_map(|(_, files)| files.parts).map(|part| part.listing).collect();
+        known.directory = history.last().and_then(|last| Some(last.wanted.sources.as_ref()?.directory.clone()));
         Ok(known)
     }
 

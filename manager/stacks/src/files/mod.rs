@@ -128,6 +128,7 @@ async fn attach_with(
             decision,
             accepted_losses: &request.accepted_losses,
             is_commit: checkout.is_commit,
+            is_other_checkout: known.directory.as_ref().is_some_and(|last| *last != checkout.directory),
             is_dry_run: request.dry_run,
         };
         let choosing: Vec<_> = trees.iter().map(|(path, tree)| chooser.choose(path, tree)).collect();

@@ -96,6 +96,10 @@ impl Proposal {
         lost.map(|pair| pair.new.is_none().then(|| String::from_utf8_lossy(pair.path).into_owned())).collect()
     }
 
+    pub fn has_ignored_files(&self) -> bool {
+        self.new.files().any(|file| file.entry.tracking == Tracking::Ignored)
+    }
+
     /// The files that git has ignored, and that the client lacks.
     pub fn ignored_and_gone(&self) -> Sample {
         let ignored = self.old.files().filter(|file| file.entry.tracking == Tracking::Ignored);

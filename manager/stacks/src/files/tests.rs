@@ -339,7 +339,7 @@ async fn a_commit_keeps_ignored_files_or_asks_where_it_cannot() {
     world.apply(|_| {}).await;
     world.client.extend([("./app", vec!["code"]), ("./conf", vec!["on"])]);
     let (asked, _) = world.apply(|request| request.wanted.checkout.as_mut().unwrap().is_commit = true).await;
-    let loss = Loss::new(LossKind::Data, "./conf", "web", text::not_in_commit("./conf", &one("1")));
+    let loss = Loss::new(LossKind::Data, "./conf", "web", text::not_in_clone("./conf", &one("1")));
     assert_eq!((asked.losses, &*asked.notes[0]), (vec![loss], "./app: 1 file kept in the cluster (1); 0 B to send"));
 }
 

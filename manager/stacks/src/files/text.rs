@@ -56,7 +56,7 @@ pub fn lost(path: &str, lost: &Sample, is_unsure: bool) -> String {
     )
 }
 
-pub fn not_in_commit(path: &str, lost: &Sample) -> String {
+pub fn not_in_clone(path: &str, lost: &Sample) -> String {
     format!(
         "containers would no longer get {}, which git ignores: move such files to a mounted path of their own, or make \
          them secrets",

@@ -8,6 +8,7 @@ use skep_proto::model::follow::Follow;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::plan::{Loss, LossKind};
 use skep_proto::model::stack::points::{Job, Restore, Stage};
+use skep_proto::model::stack::revision::newer_secrets;
 
 use super::point::{Part, Point};
 use super::{copy, failed, guards, placement, services};
@@ -135,6 +136,9 @@ pub fn remarks(restoration: &Restoration, state: &View) -> Vec<String> {
     if let Ok(present) = state.stack(stack) {
         notes.extend(returning_settings(&present, &point.stack, *is_copy));
     }
+    if !is_copy {
+        notes.extend(newer_secrets_note(point, state));
+    }
     if let (Some(url), None) = (&point.followed, state.document(&Follow::path(stack))) {
         notes.push(format!(
             "the stack followed a repository: `skep stack follow {stack} {}` follows it again",
@@ -142,6 +146,24 @@ pub fn remarks(restoration: &Restoration, state: &View) -> Vec<String> {
         ));
     }
     notes
+}
+
+fn newer_secrets_note(point: &Point, state: &View) -> Option<String> {
+    let mut names = BTreeSet::new();
+    for (name, saved) in &point.wanted.services {
+        let Some(present) = state.service_named(name) else { continue };
+        names.extend(newer_secrets(saved, &present.spec).into_values());
+    }
+    let names: Vec<_> = names.into_iter().collect();
+    (!names.is_empty()).then(|| todays_value(&names))
+}
+
+fn todays_value(names: &[String]) -> String {
+    format!(
+        "the services get today's value of {}, and not the backup's: a restored database may still have the earlier \
+         password",
+        skep_proto::text::listed(names, "and")
+    )
 }
 
 fn returning_settings(present: &Stack, saved: &Stack, is_copy: bool) -> Vec<String> {
@@ -155,11 +177,7 @@ fn returning_settings(present: &Stack, saved: &Stack, is_copy: bool) -> Vec<Stri
     let is_newer = |name: &&String| present.variables.get(*name).is_some_and(|own| saved.variables[*name] != *own);
     let newer: Vec<_> = saved.variables.keys().filter(is_newer).cloned().collect();
     if !newer.is_empty() {
-        notes.push(format!(
-            "the services get today's value of {}, and not the backup's: a restored database may still have the earlier \
-             password",
-            skep_proto::text::listed(&newer, "and")
-        ));
+        notes.push(todays_value(&newer));
     }
     // A copy is never protected, whatever the backup has.
     if !is_copy && restored.protection != present.protection {

@@ -16,7 +16,9 @@ use crate::{Request, Revision, StackError, settings};
 pub struct Amendment {
     /// `None` if the stack has no release yet, or no service would change.
     pub request: Option<Request>,
-    /// The changed variables that the files do not use.
+    /// The changed variables that the files use.
+    pub used: BTreeSet<String>,
+    /// Those that the files do not use.
     pub unused: BTreeSet<String>,
     pub warnings: Vec<String>,
 }
@@ -32,15 +34,14 @@ pub(crate) fn of(state: &View, stack: &str) -> Result<Amendment, StackError> {
     let mut request = Request::of_rollback(&Revision { wanted, ..Revision::default() }, last);
     let stored = settings::values(state, stack)?.variables;
     // A service may have the values of any release since the last good one.
-    let good = history.revisions.iter().rposition(|one| !one.failed).unwrap_or(0);
-    let since_good = history.revisions[good..].iter().filter_map(|one| one.wanted.sources.as_deref());
+    let since_good = history.since_last_good().iter().filter_map(|one| one.wanted.sources.as_deref());
     let mut earlier: Vec<_> = since_good.map(|sources| &sources.stored).collect();
     earlier.dedup();
     let Interpolated { used, unused, warnings, has_changes, .. } =
         interpolation::update(&mut request, &earlier, &stored, &history.revisions, state)?;
-    request.source = format!("variables: {}", listed(&used.into_iter().collect::<Vec<_>>(), "and"));
+    request.source = format!("variables: {}", listed(&used.iter().cloned().collect::<Vec<_>>(), "and"));
     request.wanted.is_amendment = true;
-    Ok(Amendment { request: has_changes.then_some(request), unused, warnings })
+    Ok(Amendment { request: has_changes.then_some(request), used, unused, warnings })
 }
 
 #[cfg(test)]

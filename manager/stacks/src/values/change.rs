@@ -169,7 +169,7 @@ impl Stacks {
         if !skep_core::release::has_history(&self.documents.state(), stack) {
             return Ok(VariablesOutcome::AwaitsFirstApply);
         }
-        let Amendment { request, unused, warnings } = self.amendment(stack).await?;
+        let Amendment { request, unused, warnings, .. } = self.amendment(stack).await?;
         answer.unused = unused.into_iter().collect();
         answer.warnings = warnings;
         let Some(request) = request else {

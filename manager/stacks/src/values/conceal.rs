@@ -25,6 +25,11 @@ pub(crate) fn interpolated(wanted: &Wanted) -> BTreeSet<(String, String)> {
     all
 }
 
+/// The text with `${NAME}` in place of each stored value that the files of `wanted` refer to.
+pub fn without_stored_values(text: &str, wanted: &Wanted) -> String {
+    concealed(text, interpolated(wanted).iter().map(|(name, value)| (name, value)))
+}
+
 /// Losses stay as they are, because the user must repeat their names, and they have no values.
 pub(crate) fn conceal(answer: &mut Answer, variables: &BTreeSet<(String, String)>) {
     if variables.is_empty() {

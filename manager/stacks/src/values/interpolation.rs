@@ -10,7 +10,6 @@ use skep_core::view::View;
 use skep_manifest::sources::{is_stand_in, read_again};
 use skep_manifest::stack::{DeclaredFile, Stack, StackService};
 use skep_proto::model::ServiceSpec;
-use skep_proto::model::stack::variables::concealed;
 use skep_proto::model::stack::wanted::sources::{Sources, Variables};
 use skep_proto::model::stack::wanted::{FileWanted, Wanted, version_of};
 
@@ -136,7 +135,6 @@ pub(super) fn with_stored(sources: &Sources, stored: &Variables, changed: &BTree
 
 pub(super) fn read(sources: &Sources) -> Result<Stack, StackError> {
     read_again(sources).map_err(|problems| {
-        let problems = concealed(&problems.to_string(), &sources.stored);
         StackError::Invalid(format!("the files of the release cannot be read with these variables\n{problems}"))
     })
 }

@@ -5,7 +5,7 @@
 
 use skep_core::stacks::{Draft, Step};
 use skep_core::view::View;
-use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::document::Stored;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::variables::VariableChanges;
@@ -19,7 +19,7 @@ use crate::{revisions, settings};
 
 /// `None` unless the stack's last release is such a one, and its undo has yet to begin.
 pub(crate) fn plan(state: &View, stack: &str) -> Option<Step> {
-    let last = StoredRelease::read(state, state.documents(&Kind::Release.path(stack, "")).pop()?).ok()?;
+    let last = StoredRelease::last(state, stack)?;
     let State::Undoing(failure) = &last.release.state else { return None };
     let undo = &failure.undo;
     if !last.release.is_amendment || undo.began.is_some() || !undo.kept.is_empty() || !undo.variables.is_empty() {

@@ -7,8 +7,8 @@ use skep_proto::model::{Annotations, ContainerSpec};
 use skep_proto::template::task;
 
 use crate::Problems;
-use crate::compose::Names;
 use crate::compose::variables::{EnvFile, value_of};
+use crate::compose::{Names, scalar};
 use crate::decode::{boolean, entries, text, unknown_key};
 use crate::problem::SourceLocation;
 use crate::yaml::{Node, Value};
@@ -101,7 +101,7 @@ fn assignments(node: &Node, problems: &mut Problems) -> Vec<Assignment> {
         _ => entries(node, "environment", problems)
             .iter()
             .map(|e| {
-                let value = (!e.value.is_null()).then(|| text(&e.value, "a variable", problems));
+                let value = (!e.value.is_null()).then(|| scalar::value(&e.value, "a variable", problems));
                 Assignment { name: e.key.clone(), value, location: e.location }
             })
             .collect(),

@@ -2,6 +2,7 @@
 
 use crate::Problems;
 use crate::compose::interpolate::Variables;
+use crate::compose::scalar;
 use crate::compose::variables::value_of;
 use crate::decode::{boolean, entries, pairs, text, texts, unknown_key};
 use crate::stack::ImageBuild;
@@ -99,7 +100,7 @@ fn arguments(node: &Node, variables: &Variables, problems: &mut Problems) -> Vec
             .iter()
             .map(|entry| match entry.value.is_null() {
                 true => entry.key.clone(),
-                false => format!("{}={}", entry.key, text(&entry.value, "args", problems)),
+                false => format!("{}={}", entry.key, scalar::value(&entry.value, "args", problems)),
             })
             .collect(),
     };

@@ -58,11 +58,6 @@ impl<'a> Routes<'a> {
     /// Reports rules that lead nowhere, or to a host and path that another rule has.
     pub fn resolve(objects: &'a Objects, stack: &'a str, problems: &mut Problems) -> Self {
         let mut resolver = Resolver::new(objects, stack, problems);
-        // Only the API stores closed paths.
-        for ingress in objects.ingresses.iter().filter(|ingress| ingress.is_foreign && !objects.known.is_api) {
-            let text = "a wider route would serve the paths of this Ingress without its guard: use the class skep";
-            problems.warn(ingress.meta.location, text);
-        }
         let served = objects.ingresses.iter().filter(|ingress| !ingress.is_foreign).flat_map(|ingress| &ingress.rules);
         // A route of any namespace or stack would get the requests.
         let of_cluster = objects.known.routes.iter().map(|(address, _)| address);
@@ -72,6 +67,17 @@ impl<'a> Routes<'a> {
             let wildcard = rule.host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
             [&*rule.host, &wildcard, ""].iter().any(|host| hosts.contains(host)) && !addresses.contains(&rule.address)
         };
+        // Only the API stores closed paths.
+        for ingress in objects.ingresses.iter().filter(|ingress| ingress.is_foreign && !objects.known.is_api) {
+            if ingress.rules.iter().any(would_fall_through) {
+                let text = "a wider route would serve the paths of this Ingress without its guard: use the class skep";
+                problems.add(ingress.meta.location, text);
+            } else {
+                // An apply does not know the routes of other stacks.
+                let text = "another stack's route may serve this Ingress without its guard: use the class skep";
+                problems.warn(ingress.meta.location, text);
+            }
+        }
         let mut entries = |ingress: &'a Ingress| {
             let entry = |(at, rule): (usize, &'a Rule)| {
                 let number = rule.redirects.as_ref().map_or(at, |(position, _)| *position) + 1;

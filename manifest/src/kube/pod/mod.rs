@@ -90,6 +90,8 @@ pub struct Pod {
     /// Sum of the reservations.
     pub resources: Resources,
     pub placement: Placement,
+    /// The labels of its service that concern placement.
+    pub placement_labels: skep_proto::model::Labels,
     pub avoids: Vec<WeightedTerm>,
     pub ports: Vec<ContainerPort>,
     /// Ports that are published only on the pod's node.
@@ -117,6 +119,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         "affinity",
         "tolerations",
         "topologySpreadConstraints",
+        "priorityClassName",
         "securityContext",
         "hostNetwork",
         "hostAliases",
@@ -144,9 +147,8 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     ignored: &[
         ("serviceAccountName", NEEDS_DETAILS),
         ("serviceAccount", NEEDS_DETAILS),
-        ("priorityClassName", "no task is ended to make room for another"),
-        ("priority", "no task is ended to make room for another"),
-        ("preemptionPolicy", "no task is ended to make room for another"),
+        ("priority", "name a PriorityClass"),
+        ("preemptionPolicy", "name a PriorityClass"),
         ("readinessGates", "a task is ready when its containers are"),
         ("schedulingGates", "tasks are placed at once"),
     ],
@@ -166,6 +168,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
         problems.add(context.owner.location, "the pod template has no spec");
         return pod;
     };
+    pod.placement_labels = context.objects.priority_classes.labels(spec, problems);
     let mut security = security::Pod::default();
     let is_docker = context.owner.is_docker();
     let mut grace = (!is_docker).then_some(GRACE);
@@ -198,7 +201,8 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
                 let details = common.as_mut().map(|common| &mut common.details);
                 pod.avoids = placement::affinity(value, context, &mut pod.placement, details, problems);
             }
-            "topologySpreadConstraints" => placement::spread(value, &mut pod.placement, problems),
+            "topologySpreadConstraints" => placement::spread(value, &mut pod, problems),
+            "priorityClassName" => drop(text(value, "priorityClassName", problems)),
             // Taints concern only pods with details.
             "tolerations" => drop(items(value, "tolerations", problems)),
             "securityContext" => security = security::pod(value, problems),

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::labels::MAX_SKEW_LABEL;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::placement::{PodTerm, WeightedTerm};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::task::Placement;
 
 use super::{Context, pod_term};
-use crate::decode::{entries, items, text, text_map, unknown_key};
+use crate::decode::{entries, items, parsed, text, text_map, unknown_key};
 use crate::kube::known::NEEDS_DETAILS;
 use crate::kube::selector;
 use crate::problem::Problems;
@@ -242,17 +243,29 @@ fn anti_affinity(
     }
 }
 
-pub fn spread(node: &Node, placement: &mut Placement, problems: &mut Problems) {
+/// Only the first constraint that is not about single nodes can be strict.
+pub fn spread(node: &Node, pod: &mut super::Pod, problems: &mut Problems) {
     for item in items(node, "topologySpreadConstraints", problems) {
         let mut topology = String::new();
         let mut must = true;
+        let mut max_skew = 1;
         for field in entries(item, "a spread constraint", problems) {
             match field.key.as_str() {
                 "topologyKey" => topology = text(&field.value, "topologyKey", problems),
-                "whenUnsatisfiable" => must = text(&field.value, "whenUnsatisfiable", problems) == "DoNotSchedule",
-                // The scheduler always spreads a service's tasks as evenly as possible.
-                "maxSkew" | "labelSelector" | "minDomains" | "nodeAffinityPolicy" | "nodeTaintsPolicy"
-                | "matchLabelKeys" => {}
+                "whenUnsatisfiable" => match &*text(&field.value, "whenUnsatisfiable", problems) {
+                    "DoNotSchedule" => must = true,
+                    "ScheduleAnyway" => must = false,
+                    _ => {
+                        must = false;
+                        problems.warn(
+                            field.location,
+                            "this is neither DoNotSchedule nor ScheduleAnyway: it counts as the latter",
+                        );
+                    }
+                },
+                "maxSkew" => max_skew = parsed::<u32>(&field.value, "maxSkew", "a number", problems).unwrap_or(1),
+                // A service is spread by its own tasks.
+                "labelSelector" | "minDomains" | "nodeAffinityPolicy" | "nodeTaintsPolicy" | "matchLabelKeys" => {}
                 _ => unknown_key(
                     field,
                     "a spread constraint",
@@ -261,14 +274,17 @@ pub fn spread(node: &Node, placement: &mut Placement, problems: &mut Problems) {
                 ),
             }
         }
-        if must {
+        let is_of_zones = !topology.is_empty() && topology != HOSTNAME;
+        if must && is_of_zones && pod.placement.preferences.is_empty() {
+            pod.placement_labels.insert(MAX_SKEW_LABEL.to_owned(), max_skew.clamp(1, 1_000_000).to_string());
+        } else if must {
             problems.warn(
                 item.location,
                 "tasks are spread as evenly as nodes allow, and run unevenly rather than not at all",
             );
         }
-        if !topology.is_empty() && topology != HOSTNAME {
-            placement.preferences.push(subject(&topology));
+        if is_of_zones {
+            pod.placement.preferences.push(subject(&topology));
         }
     }
 }

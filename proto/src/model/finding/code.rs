@@ -57,6 +57,10 @@ codes! {
         /// The managers receive no heartbeats from a node. The finding says whether its host still answers, and which
         /// volumes it has.
         NodeDown(Node, Cluster): "failed",
+        /// If a node were lost, the others would lack the room that its tasks reserve. It is checked for up to 100 nodes.
+        NoSpareRoom(Node): "warning",
+        /// The subnet of an overlay overlaps a network of a node, so the overlay's tasks cannot reach that network.
+        OverlayHidesNetwork(Node): "warning",
         /// The leader has no heartbeats from a node, but does not replace its tasks yet.
         NodeSilent(Node, Cluster): "warning; failed for more than two nodes",
         /// A node is down, and another node with the same name is ready. The host has probably joined again.
@@ -133,6 +137,10 @@ codes! {
         /// Two members of a StatefulSet, or two pods with data that prefer to stay apart, run on one node, and another
         /// node could take one of them.
         MembersShareNode(Service): "warning",
+        /// The label `skep.beside` or `skep.apart` of a service names one that does not exist.
+        NeighbourUnknown(Service): "warning",
+        /// All replicas of a service run on one node or in one zone, although another one could take a replica.
+        ReplicasTogether(Service): "warning",
         /// A service that should run has had no ready task for a minute, and no other code says why.
         ServiceNotRunning(Service): "failed; warning while its volume moves",
         /// A pod has not been ready for five minutes, while other pods of its workload serve.
@@ -151,6 +159,8 @@ codes! {
         UpdateRolledBack(Service): "warning",
         /// The last release of a stack has failed within the last hour, and its services were rolled back.
         ReleaseUndone(Stack): "warning",
+        /// Services run with other values than the stack's stored variables have.
+        VariablesNotReleased(Stack): "warning",
         /// Scheduled jobs may not run for over an hour, because a leader's clock was ahead.
         ScheduleAhead(Cluster): "failed",
     }

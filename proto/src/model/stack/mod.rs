@@ -77,6 +77,12 @@ impl Stack {
         self.has_foreign_images && !Right::new(RightKind::Label, PROXY_LABELS).is_in(&self.rights)
     }
 
+    /// The text with `${NAME}` in place of each stored value. The stack's name is no secret, and advice needs it.
+    pub fn conceal(&self, text: &str) -> String {
+        let all = self.variables.iter().map(|(name, value)| (name, &value.0));
+        variables::concealed(text, all.filter(|(_, value)| **value != self.name))
+    }
+
     pub fn new(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }

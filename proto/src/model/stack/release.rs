@@ -42,6 +42,12 @@ pub struct Release {
     /// It has changed only variables.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_amendment: bool,
+    /// It is a rollback or a restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_return: bool,
+    /// The stored variables whose values the services lack. The leader keeps this current in a stack's last release.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreleased: BTreeSet<String>,
     /// The steps that are left of an apply that needs several transactions.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub pending: usize,

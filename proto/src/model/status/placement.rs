@@ -33,6 +33,12 @@ pub enum Filter {
     PodAntiAffinity,
     /// The node has the host paths that the task's group mounts.
     HostPaths,
+    /// The node has the services that the task must be beside.
+    Beside,
+    /// The node has no service that the task must stay apart from.
+    Apart,
+    /// The node's zone may have another task of the service.
+    Skew,
 }
 
 /// The numbers of nodes that the filters refused, the largest first. A node counts at the first filter that refuses it.
@@ -104,7 +110,7 @@ pub struct NodeNames {
 }
 
 impl Filter {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 17] = [
         Self::Ready,
         Self::Disk,
         Self::Resources,
@@ -119,6 +125,9 @@ impl Filter {
         Self::PodAffinity,
         Self::PodAntiAffinity,
         Self::HostPaths,
+        Self::Beside,
+        Self::Apart,
+        Self::Skew,
     ];
 }
 
@@ -166,6 +175,9 @@ impl fmt::Display for FilterCount {
             Filter::PodAffinity => write!(f, "pod affinity not satisfied on {nodes}"),
             Filter::PodAntiAffinity => write!(f, "pod anti-affinity not satisfied on {nodes}"),
             Filter::HostPaths => write!(f, "{nodes} {verb} not have its host paths"),
+            Filter::Beside => write!(f, "skep.beside not satisfied on {nodes}"),
+            Filter::Apart => write!(f, "skep.apart not satisfied on {nodes}"),
+            Filter::Skew => write!(f, "skep.max-skew not satisfied on {nodes}"),
         }
     }
 }

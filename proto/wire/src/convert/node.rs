@@ -41,9 +41,10 @@ record!(NodeDescription {
     listeners,
     departure,
     boot,
+    networks,
 });
 record!(Listener { protocol, port, address, program });
-record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });
+record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers, used_memory_percent });
 record!(NodeProblem { check, failed, seen, advice, peers });
 record!(WireGuard { port, key, next });
 record!(NodeTrust { roots, issuer });

@@ -93,6 +93,9 @@ choice!(Filter {
     PodAffinity,
     PodAntiAffinity,
     HostPaths,
+    Beside,
+    Apart,
+    Skew,
 });
 record!(PodStatus { phase, containers });
 choice!(TaskPhase { Ready, Initializing, Unready, BackingOff, Stopped });

@@ -309,7 +309,7 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers, volume_epochs, volume_labels, gateway_error, listeners, departure, boot
+        transfers, volume_epochs, volume_labels, gateway_error, listeners, departure, boot, networks
     }
     Listener { protocol, port, address, program }
     VolumeLabels { name, labels }
@@ -349,7 +349,7 @@ structs! {
     AssignedVolume { name, epoch, role, peer, is_last, images }
     TransferPeer { node, index }
     TaskImage { reference, auth, pull }
-    NodeHealth { problems, disk_full, certificate_expires, unready, host_answers }
+    NodeHealth { problems, disk_full, certificate_expires, unready, host_answers, used_memory_percent }
     NodeProblem { check, failed, seen, advice, peers }
     WireGuard { port, key, next }
     NodeTrust { roots, issuer }

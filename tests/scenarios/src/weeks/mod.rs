@@ -97,6 +97,11 @@ mod tests {
     }
 
     #[test]
+    fn the_first_seeds_have_no_fault() {
+        assert!(run(1..=6).unwrap());
+    }
+
+    #[test]
     fn a_seed_always_means_the_same_week() {
         assert_eq!(Week::draw(7), Week::draw(7));
         assert_ne!(Week::draw(7), Week::draw(8));

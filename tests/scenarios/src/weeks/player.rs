@@ -9,6 +9,8 @@ use crate::shell::{self, Output, Shell, USUAL_NODES};
 
 /// After each action, for stopped containers to end and crashed ones to return.
 const SETTLE: &str = "$ sleep 20s";
+/// A standby copies in rounds, and a failover loses what was written since the last one.
+const STANDBY_ROUND: &str = "$ sleep 15s";
 /// The lines of an output that mean an exit code other than 0.
 const FAILURES: [&str; 5] = ["error:", "refused:", "failed:", "incomplete:", "the release continues"];
 const CONSENT: &str = "--accept-loss ";
@@ -79,6 +81,10 @@ impl Player<'_> {
             if *action == Action::BackUp && has_succeeded {
                 has_sound_backup = after.containers.contains_key("web");
             }
+            // A protected stack also makes backups by itself.
+            if week.habits.is_protected && !after.containers.contains_key("web") {
+                has_sound_backup = false;
+            }
             if let Some((database, _)) = after.database() {
                 let row = format!("row-{number}");
                 self.line(format!("{database} writes {row}")).await?;
@@ -104,10 +110,16 @@ impl Player<'_> {
                 format!("skep env set {assignment}")
             }
             Action::RollBack => "skep stack rollback -q".to_owned(),
+            Action::RollBackService { service } => format!("skep service rollback {service}"),
+            Action::ApplyStaging => {
+                self.check_out(&Apply::USUAL).await?;
+                format!("{} -e staging", self.project.command(&Apply::USUAL))
+            }
             Action::BackUp => "skep stack backup".to_owned(),
             Action::Restore => "skep stack restore".to_owned(),
             Action::Down { volumes } => if *volumes { "skep down --volumes" } else { "skep down" }.to_owned(),
             Action::PowerCut { node } => {
+                self.line(STANDBY_ROUND).await?;
                 self.line(format!("m{node} loses power")).await?;
                 self.line("$ sleep 30s").await?;
                 self.line("the power returns").await?;

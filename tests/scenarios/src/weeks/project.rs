@@ -17,6 +17,9 @@ pub const VOLUMES: [&str; 2] = ["data", "pgdata"];
 pub const SHELL_SECRET: &str = "the-real-key";
 /// The variable of the site that names its database.
 pub const DATABASE_HOST: &str = "DB_HOST";
+/// The beginning of the secret's names in the cluster.
+pub const SECRET_NAME: &str = "shop_token";
+const FIRST_SECRET: &str = "token-1";
 pub const BROKEN_IMAGE: &str = "web:broken";
 
 /// What the main file says.
@@ -30,6 +33,8 @@ pub struct Project {
     pub host: &'static str,
     pub has_guard: bool,
     pub has_mailer: bool,
+    secret_version: u32,
+    page_version: u32,
 }
 
 impl Project {
@@ -43,6 +48,8 @@ impl Project {
             host: "shop.test",
             has_guard: false,
             has_mailer: true,
+            secret_version: 1,
+            page_version: 1,
         }
     }
 
@@ -56,11 +63,23 @@ impl Project {
             Edit::ChangeHost => self.host = other(self.host, ["shop.test", "store.test"]),
             Edit::ToggleGuard => self.has_guard = !self.has_guard,
             Edit::ToggleMailer => self.has_mailer = !self.has_mailer,
+            Edit::ReplaceSecret => self.secret_version += 1,
+            Edit::ChangeSentFile => self.page_version += 1,
         }
     }
 
     pub fn image(&self) -> String {
         format!("web:{}", self.version)
+    }
+
+    /// What the user's own checkout has in the file of the secret.
+    pub fn secret(&self) -> Option<String> {
+        self.habits.has_secret_file.then(|| format!("token-{}", self.secret_version))
+    }
+
+    /// The content of the file in the mounted folder.
+    pub fn page(&self) -> Option<String> {
+        self.habits.has_sent_files.then(|| format!("page-{}", self.page_version))
     }
 
     /// The checkout from which an apply is made.
@@ -72,6 +91,12 @@ impl Project {
     pub fn files(&self, apply: &Apply) -> BTreeMap<&'static str, Vec<String>> {
         let mut files = BTreeMap::from([(self.main_file, self.main(apply.is_broken))]);
         let mut add = |name, line: &str| files.insert(name, vec![line.to_owned()]);
+        if let Some(secret) = self.secret() {
+            add("token.txt", if apply.way == Way::OtherCheckout { FIRST_SECRET } else { &secret });
+        }
+        if let Some(page) = self.page() {
+            add("html/index.html", &page);
+        }
         if apply.way == Way::WithDebugFile {
             add("debug.yml", "services: {web: {environment: {VERBOSE: '1'}}}");
         }
@@ -147,6 +172,12 @@ impl Project {
         if self.habits.has_env_file {
             lines.push("    env_file: [{path: .env, required: false}]".to_owned());
         }
+        if self.habits.has_secret_file {
+            lines.push("    secrets: [token]".to_owned());
+        }
+        if self.habits.has_sent_files {
+            lines.push("    volumes: ['./html:/html:ro']".to_owned());
+        }
         if self.has_mailer {
             lines.push("  mailer: {image: 'mailer:1', restart: always}".to_owned());
         }
@@ -156,6 +187,12 @@ impl Project {
             ));
         }
         lines.push(format!("volumes: {{{volume}: {{}}}}"));
+        if self.habits.has_secret_file {
+            lines.push("secrets: {token: {file: token.txt}}".to_owned());
+        }
+        if self.habits.is_protected {
+            lines.push("x-protect: true".to_owned());
+        }
         lines
     }
 }

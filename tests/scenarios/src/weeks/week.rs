@@ -24,6 +24,12 @@ pub struct Habits {
     pub has_env_file: bool,
     /// A service of a profile uses the stored key too.
     pub has_worker: bool,
+    /// The site has a secret from a file that git ignores.
+    pub has_secret_file: bool,
+    /// The site mounts a folder of the project.
+    pub has_sent_files: bool,
+    /// The database has a standby.
+    pub is_protected: bool,
 }
 
 /// What the user's own checkout has in `compose.override.yml`, which git ignores.
@@ -54,6 +60,12 @@ pub enum Action {
         node: u8,
     },
     NewLeader,
+    /// The usual files, for another environment.
+    ApplyStaging,
+    /// Docker's rollback of one service. Later applies would keep that change, so it only ends a week.
+    RollBackService {
+        service: &'static str,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +87,9 @@ pub enum Edit {
     ChangeHost,
     ToggleGuard,
     ToggleMailer,
+    /// In the user's own checkout. A clone keeps its first copy.
+    ReplaceSecret,
+    ChangeSentFile,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,10 +115,13 @@ impl Week {
             has_shell_secret: rng.random_ratio(1, 4),
             has_env_file: rng.random_ratio(1, 4),
             has_worker: rng.random_ratio(1, 4),
+            has_secret_file: rng.random_ratio(1, 4),
+            has_sent_files: rng.random_ratio(1, 4),
+            is_protected: rng.random_ratio(1, 6),
         };
-        let first = Apply { edits: Vec::new(), way: Way::Usual, is_broken: false, is_forced: false };
-        let mut actions = vec![Action::Apply(first)];
-        actions.resize_with(ACTIONS, || Action::draw(&mut rng));
+        let mut actions = vec![Action::Apply(Apply::USUAL)];
+        actions.resize_with(ACTIONS - 1, || Action::draw(&mut rng));
+        actions.push(Action::RollBackService { service: one_of(&["web", "admin"], &mut rng) });
         Self { habits, consents: rng.random(), actions }
     }
 
@@ -128,6 +146,9 @@ impl Week {
             Habits { has_shell_secret: false, ..self.habits },
             Habits { has_env_file: false, ..self.habits },
             Habits { has_worker: false, ..self.habits },
+            Habits { has_secret_file: false, ..self.habits },
+            Habits { has_sent_files: false, ..self.habits },
+            Habits { is_protected: false, ..self.habits },
         ];
         all.extend(habits.map(|habits| Self { habits, ..self.clone() }));
         all.retain(|week| week != self);
@@ -137,7 +158,7 @@ impl Week {
 
 impl Action {
     fn draw(rng: &mut StdRng) -> Self {
-        match rng.random_range(0..24) {
+        match rng.random_range(0..25) {
             0..12 => Self::Apply(Apply::draw(rng)),
             12..15 => Self::SetKey { is_bad: rng.random_ratio(1, 5) },
             15..18 => Self::RollBack,
@@ -145,6 +166,7 @@ impl Action {
             20 => Self::Restore,
             21 => Self::Down { volumes: rng.random() },
             22 => Self::PowerCut { node: rng.random_range(1..=3) },
+            23 => Self::ApplyStaging,
             _ => Self::NewLeader,
         }
     }
@@ -168,15 +190,28 @@ impl Action {
             Self::Down { .. } => "down",
             Self::PowerCut { .. } => "a power cut",
             Self::NewLeader => "a change of the leader",
+            Self::ApplyStaging => "an apply of staging",
+            Self::RollBackService { .. } => "a rollback of a service",
         }
     }
 }
 
 impl Apply {
+    pub const USUAL: Self = Self { edits: Vec::new(), way: Way::Usual, is_broken: false, is_forced: false };
+
     fn draw(rng: &mut StdRng) -> Self {
-        use Edit::{ChangeHost, NewVersion, RenameDatabase, RenameFile, RenameVolume, ToggleGuard, ToggleMailer};
-        let kinds =
-            [NewVersion, NewVersion, RenameDatabase, RenameVolume, RenameFile, ChangeHost, ToggleGuard, ToggleMailer];
+        let kinds = [
+            Edit::NewVersion,
+            Edit::NewVersion,
+            Edit::RenameDatabase,
+            Edit::RenameVolume,
+            Edit::RenameFile,
+            Edit::ChangeHost,
+            Edit::ToggleGuard,
+            Edit::ToggleMailer,
+            Edit::ReplaceSecret,
+            Edit::ChangeSentFile,
+        ];
         let edits = (0..rng.random_range(0..=2)).map(|_| one_of(&kinds, rng)).collect();
         let unusual = [Way::Bare, Way::WithDebugFile, Way::NewShell, Way::OtherCheckout, Way::Commit];
         let way = if rng.random() { Way::Usual } else { one_of(&unusual, rng) };

@@ -69,6 +69,10 @@ impl NodeNetwork {
                 self.inner.paths.lock().record(node, Probe::Lost { received }, Instant::now());
             }
         }
+        let silent = self.inner.paths.lock().silent();
+        if silent != *self.inner.silent_peers.borrow() {
+            self.inner.silent_peers.send_replace(silent);
+        }
         Ok(self.inner.paths.lock().problems(self.inner.config.wireguard_port))
     }
 }

@@ -70,7 +70,7 @@ pub async fn wait(
 ) -> anyhow::Result<()> {
     let stack = &wanted.name;
     let mut progress = Progress::new(show);
-    let mut logs = FailureLogs::default();
+    let mut logs = FailureLogs { wanted, by_task: BTreeMap::new() };
     let start = Instant::now();
     let mut was_serving = false;
     let mut answered = start;
@@ -129,6 +129,7 @@ pub async fn wait(
                     && let Some(task) = &failure.task
                 {
                     report.lines = recorded_lines(client, &failure.service, task).await.unwrap_or_default();
+                    report = report.without_stored_values(wanted);
                 }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
                 let advice = hints::about_owners(wanted, &failure.service, &report.lines).unwrap_or_default() + &advice;
@@ -157,6 +158,15 @@ struct Report {
     lines: Vec<String>,
 }
 
+impl Report {
+    fn without_stored_values(mut self, wanted: &Wanted) -> Self {
+        for text in self.end.iter_mut().chain(&mut self.lines) {
+            *text = skep_stack::without_stored_values(text, wanted);
+        }
+        self
+    }
+}
+
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if let Some(end) = &self.end {
@@ -170,12 +180,12 @@ impl std::fmt::Display for Report {
 }
 
 /// The reports of failed tasks, each fetched once.
-#[derive(Default)]
-struct FailureLogs {
+struct FailureLogs<'a> {
+    wanted: &'a Wanted,
     by_task: BTreeMap<String, Report>,
 }
 
-impl FailureLogs {
+impl FailureLogs<'_> {
     async fn add(&mut self, client: &Client, services: &mut [ServiceStatus]) {
         // Do not wait for the logs of a large stack that fails as a whole.
         for service in
@@ -193,8 +203,9 @@ impl FailureLogs {
         if !self.by_task.contains_key(id) {
             let task = client.get::<Task>(&format!("/tasks/{id}")).await.ok();
             let end = task.map(|Task { status, .. }| format!("task {id} {}: {}", status.state, status.err));
-            self.by_task
-                .insert(id.to_owned(), Report { end, lines: log(client, id, LOG_LINES).await.unwrap_or_default() });
+            let lines = log(client, id, LOG_LINES).await.unwrap_or_default();
+            let report = Report { end, lines }.without_stored_values(self.wanted);
+            self.by_task.insert(id.to_owned(), report);
         }
         self.by_task[id].clone()
     }

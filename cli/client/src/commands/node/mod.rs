@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_docker_json::types::swarm::{Node, NodeSpec};
 use skep_docker_json::types::system::SystemInfo;
 use skep_io::task::boxed;
-use skep_proto::labels::{ALLOW_LABEL, LEAVE_VOLUMES_LABEL};
+use skep_proto::labels::{ALLOW_LABEL, FORCE_DRAIN_LABEL, LEAVE_VOLUMES_LABEL};
 use skep_proto::model::node::Allowance;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
@@ -95,6 +95,13 @@ enum Action {
         /// Keep volumes and their tasks on the node, for example before a reboot
         #[arg(long)]
         leave_volumes: bool,
+        /// Stop all tasks at once, also running jobs and tasks that no other node can take; tasks with data still move
+        /// with it
+        #[arg(long)]
+        force: bool,
+        /// Only show what would become of each task; fail if one would stay
+        #[arg(long, conflicts_with_all = ["wait", "leave_volumes", "force"])]
+        dry_run: bool,
     },
     /// Assign tasks to a node again
     Activate {
@@ -119,6 +126,9 @@ enum Action {
         /// Retire the node even if it has volume snapshots, which are left behind
         #[arg(long)]
         force: bool,
+        /// Only show what would become of each task; fail if one would stay
+        #[arg(long, conflicts_with = "force")]
+        dry_run: bool,
         /// The node
         node: String,
     },
@@ -170,12 +180,16 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             println!("{node}");
         }
         Action::Policy { node, allow, deny } => println!("{}", policy(client, &node, &allow, &deny).await?),
-        Action::Drain { node, wait, leave_volumes } => {
+        Action::Drain { node, dry_run: true, .. } => drain::show(client, &get(client, &node).await?).await?,
+        Action::Retire { node, dry_run: true, .. } => retire::show(client, &node).await?,
+        Action::Drain { node, wait, leave_volumes, force, .. } => {
             let mut found = get(client, &node).await?;
             found.spec.availability = "drain".into();
-            found.spec.labels.remove(LEAVE_VOLUMES_LABEL);
-            if leave_volumes {
-                found.spec.labels.insert(LEAVE_VOLUMES_LABEL.to_owned(), "true".to_owned());
+            for (label, is_set) in [(LEAVE_VOLUMES_LABEL, leave_volumes), (FORCE_DRAIN_LABEL, force)] {
+                found.spec.labels.remove(label);
+                if is_set {
+                    found.spec.labels.insert(label.to_owned(), "true".to_owned());
+                }
             }
             put(client, &found, &found.spec).await?;
             if wait {
@@ -183,7 +197,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             }
             println!("{node}");
         }
-        Action::Retire { node, force } => retire::run(client, &node, force).await?,
+        Action::Retire { node, force, .. } => retire::run(client, &node, force).await?,
         Action::Activate { node } => {
             let found = get(client, &node).await?;
             put(client, &found, &NodeSpec { availability: "active".into(), ..found.spec.clone() }).await?;

@@ -10,6 +10,7 @@ pub mod outcome;
 mod pretty;
 mod progress;
 mod publish;
+mod rebalance;
 mod registry;
 mod rollout;
 mod routes;
@@ -28,13 +29,12 @@ use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
 use skep_io::task::boxed;
-use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::reference::without_digest;
 
 use super::history::{Subject, failures, load};
 use super::tasks::port_text;
 use super::{TaskFlags, each, filter_pairs, filters, remove_each};
-use crate::client::{Client, is_not_found, parse};
+use crate::client::{Client, parse};
 use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::human::short_id;
@@ -77,7 +77,7 @@ enum Action {
         #[arg(short, long)]
         detach: bool,
     },
-    /// Spread the tasks of services evenly over the nodes; each old task stops once its replacement runs
+    /// Move tasks so that each service is spread over zones and nodes, and the nodes are evenly loaded
     Rebalance {
         /// The services
         #[arg(required_unless_present = "all")]
@@ -88,6 +88,9 @@ enum Action {
         /// Do not wait until the tasks are spread evenly
         #[arg(short, long)]
         detach: bool,
+        /// Only show the moves
+        #[arg(long, conflicts_with = "detach")]
+        dry_run: bool,
     },
     /// End the canary of a service early, and continue its update
     Promote {
@@ -209,7 +212,8 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<Exi
         Action::Update(flags) => update(client, &flags).await?,
         Action::Rollback { service, wait } => roll_back(client, &service, &wait).await?,
         Action::Scale { services, detach } => scale(client, &services, detach).await?,
-        Action::Rebalance { services, all, detach } => rebalance(client, services, all, detach).await?,
+        Action::Rebalance { services, all, dry_run: true, .. } => rebalance::show(client, services, all).await?,
+        Action::Rebalance { services, all, detach, .. } => rebalance::run(client, services, all, detach).await?,
         Action::Promote { service } => {
             client.call(Method::POST, &format!("/skep/services/{service}/promote"), None).await?;
             println!("{service}");
@@ -236,35 +240,6 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<Exi
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-async fn rebalance(client: &Client, mut services: Vec<String>, all: bool, detach: bool) -> anyhow::Result<()> {
-    if all {
-        let found: Vec<Service> = client.get("/services").await?;
-        let replicated = found.into_iter().filter(|service| service.spec.mode.replicated.is_some());
-        services = replicated.map(|service| service.spec.name).collect();
-    }
-    let unless_removed = |error| if all && is_not_found(&error) { Ok(()) } else { Err(error) };
-    for service in &services {
-        match client.call(Method::POST, &format!("/skep/services/{service}/rebalance"), None).await {
-            Ok(_) => println!("{service}"),
-            Err(error) => unless_removed(error)?,
-        }
-    }
-    if detach {
-        return Ok(());
-    }
-    for service in &services {
-        until_rebalanced(client, service).await.or_else(unless_removed)?;
-    }
-    Ok(())
-}
-
-async fn until_rebalanced(client: &Client, service: &str) -> anyhow::Result<()> {
-    while get(client, service).await?.spec.labels.get(REBALANCE_LABEL).is_some_and(|value| value == "once") {
-        tokio::time::sleep(POLL).await;
-    }
-    Ok(())
 }
 
 async fn get(client: &Client, service: &str) -> anyhow::Result<Service> {

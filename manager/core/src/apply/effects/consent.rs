@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | data starts empty or gets a second writer; a variable has no value now | asks | asks | asks |
 //! | storage is left, a credential changes, a guard disappears, a port opens, a name disappears | | asks | asks |
-//! | a host is no longer served | warns | asks | asks |
+//! | a route is no longer served | warns | asks | asks |
 //! | another variable is dropped, or a secret changes | | | asks |
 
 use std::collections::BTreeSet;
@@ -57,17 +57,15 @@ fn intent(change: &StackTransition<'_>) -> Intent {
     let (Some(checkout), Some(now)) = (&change.wanted.checkout, change.wanted.sources.as_deref()) else {
         return Intent::Edit;
     };
-    let Some(last) = change.history.last_sources(now) else { return Intent::Edit };
     let files = inputs::FileDifference::of(change);
+    if checkout.has_default_files && files.is_some() {
+        return Intent::OtherInputs;
+    }
+    let Some(last) = change.history.last_sources(now) else { return Intent::Edit };
     let lacks_file = files.as_ref().is_some_and(|files| files.lacks_one);
     // Files of values are rarely in git, so each checkout has its own. In a commit they are edits.
     let has_other_values = !checkout.is_commit && values::differ_in_files(change);
     // In the same directory, a file that has changed or is gone shows what the user has done.
     let is_other_checkout = now.directory != last.directory && (lacks_file || has_other_values);
-    let has_unnamed_files = checkout.has_default_files && files.is_some();
-    if is_other_checkout || has_unnamed_files || inputs::has_other_env_files(last, now) {
-        Intent::OtherInputs
-    } else {
-        Intent::Edit
-    }
+    if is_other_checkout || inputs::has_other_env_files(last, now) { Intent::OtherInputs } else { Intent::Edit }
 }

@@ -6,8 +6,9 @@ use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::plan::{Loss, LossKind};
 use skep_proto::model::stack::storage::{Storage, StorageKind};
 
-use super::StackTransition;
+use super::{StackTransition, names_host};
 use crate::apply::{storage, writers};
+use crate::orchestrator::phases::has_same_code;
 use crate::stack_storage;
 
 /// Services that would continue without storage that they write to now, under their own name or under another.
@@ -18,17 +19,43 @@ pub(super) fn left_behind(change: &StackTransition<'_>) -> Vec<Loss> {
     }
     let created = change.plan.written().filter(|(name, _)| !change.before.contains_key(name));
     let created: Vec<_> = created.map(|(_, spec)| spec).collect();
+    losses.extend(left_by_removed(change, &created));
+    // The nodes have said more about these.
+    losses.retain(|loss| !change.remarks.losses.iter().any(|known| known.about == loss.about));
+    losses
+}
+
+/// An undo has brought a service back beside its successor, which a failed release has left. The service may have been
+/// written to since, so an earlier consent to leave its storage does not count.
+///
+/// A successor runs the same program. It is not in the last good release, or it gets the service's clients.
+pub(super) fn left_after_undo(change: &StackTransition<'_>) -> Vec<Loss> {
+    let Some(good) = change.history.last_good() else { return Vec::new() };
+    let gets_clients = |old: &ServiceSpec, heir: &ServiceSpec| {
+        change.changed().any(|(user, next)| names_host(user, old) && !names_host(user, heir) && names_host(next, heir))
+    };
+    let is_successor = |heir: &&ServiceSpec| {
+        let name = &heir.annotations.name;
+        let is_left = !good.wanted.services.contains_key(name);
+        let succeeds = |old| has_same_code(old, heir) && (is_left || gets_clients(old, heir));
+        change.before.contains_key(name) && change.removed().any(succeeds)
+    };
+    let successors: Vec<_> = change.after.values().copied().filter(is_successor).collect();
+    left_by_removed(change, &successors)
+}
+
+/// The storage of removed services that one of `heirs` replaces by other storage.
+fn left_by_removed(change: &StackTransition<'_>, heirs: &[&ServiceSpec]) -> Vec<Loss> {
+    let mut losses = Vec::new();
     for old in change.removed() {
         for mount in old.mounts() {
             let has_target = |spec: &&&ServiceSpec| spec.mounts().any(|own| own.target == mount.target);
-            let heirs = created.iter().filter(has_target).map(|heir| left(old, mount, heir));
             // One heir that keeps the storage is enough.
-            let of_heirs: Option<Vec<Loss>> = heirs.collect();
+            let of_heirs: Option<Vec<Loss>> =
+                heirs.iter().filter(has_target).map(|heir| left(old, mount, heir)).collect();
             losses.extend(of_heirs.into_iter().flatten().next());
         }
     }
-    // The nodes have said more about these.
-    losses.retain(|loss| !change.remarks.losses.iter().any(|known| known.about == loss.about));
     losses
 }
 

@@ -1,28 +1,26 @@
 //! Guards that would disappear, and ports that would open.
 
-use std::collections::BTreeMap;
-
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::route::Route;
 use skep_proto::model::service::PortConfig;
 use skep_proto::model::stack::plan::{Loss, LossKind};
 
+use super::hosts::{Hosts, covers};
 use super::{Services, StackTransition};
 
-/// The routes of a stack, by host.
-struct Hosts<'a>(BTreeMap<&'a String, Vec<&'a Route>>);
-
 /// Requests that a guard refuses now, and that would reach the same service or address without it.
-pub(super) fn guards(change: &StackTransition<'_>) -> Vec<Loss> {
-    let all = change.before.values().flat_map(|spec| spec.routes().iter().map(move |route| (*spec, route)));
+pub(super) fn guards(before: &Services<'_>, after: &Services<'_>) -> Vec<Loss> {
+    let all = before.values().flat_map(|spec| spec.routes().iter().map(move |route| (*spec, route)));
     let guarded: Vec<_> = all.filter(|(_, route)| route.has_guard()).collect();
     if guarded.is_empty() {
         return Vec::new();
     }
-    let before = Hosts::of(&change.before);
-    let after = Hosts::of(&change.after);
+    let is_rerouted = |name: &String, spec: &ServiceSpec| before.get(name).is_none_or(|old| !old.has_routes_of(spec));
+    let rerouted = after.iter().filter(|(name, spec)| is_rerouted(name, spec));
+    let before = Hosts::of(before);
+    let after = Hosts::of(after);
     let mut losses = Vec::new();
-    for (service, spec) in change.plan.written() {
+    for (service, spec) in rerouted {
         for route in spec.routes().iter().filter(|route| route.redirect_to.is_empty()) {
             for (owner, old) in &guarded {
                 let path = if covers(route, &old.path) { &old.path } else { &route.path };
@@ -55,27 +53,6 @@ fn is_same_site(owner: &ServiceSpec, old: &Route, server: &ServiceSpec, new: &Ro
 fn lost_guard(old: &Route, new: &Route) -> Option<&'static str> {
     let is_wider = new.allow.iter().any(|network| !old.allow.iter().any(|known| known.contains(network)));
     old.guards().find(|guard| !new.guards().any(|own| own == *guard) || (*guard == "allow" && is_wider))
-}
-
-fn covers(route: &Route, path: &str) -> bool {
-    let rest = path.strip_prefix(&route.path);
-    rest.is_some_and(|rest| rest.is_empty() || (!route.is_exact && rest.starts_with('/')))
-}
-
-impl<'a> Hosts<'a> {
-    fn of(services: &Services<'a>) -> Self {
-        let mut hosts = BTreeMap::<_, Vec<_>>::new();
-        for route in services.values().flat_map(|spec| spec.routes()) {
-            hosts.entry(&route.host).or_default().push(route);
-        }
-        Self(hosts)
-    }
-
-    /// Whether the route gets the requests for a path, and no longer route of its host does.
-    fn serves(&self, route: &Route, path: &str) -> bool {
-        let mut others = self.0.get(&route.host).into_iter().flatten();
-        covers(route, path) && !others.any(|other| other.path.len() > route.path.len() && covers(other, path))
-    }
 }
 
 /// The first release of a stack opens its ports on purpose.

@@ -1,4 +1,4 @@
-//! Services that would be made from other files than in their last good release.
+//! Services that would be made from other files than in their last good release, or else in their last one.
 
 use std::collections::BTreeSet;
 
@@ -24,11 +24,11 @@ pub(super) struct FileDifference<'a> {
 
 impl<'a> FileDifference<'a> {
     pub fn of(change: &StackTransition<'a>) -> Option<Self> {
-        let good = change.history.last_good()?;
+        let last = change.history.last_good().or(change.history.last())?;
         // An environment's own file is found by its name, so a new one is an edit.
         let own_file = change.wanted.environment().map(|own| format!("compose.{}.yaml", own.suffix()));
         let difference = |service: &'a String| {
-            let earlier = files_of(&good.wanted, service)?;
+            let earlier = files_of(&last.wanted, service)?;
             let before = keys(earlier);
             let now = keys(files_of(change.wanted, service)?);
             let lacks_one = !before.is_subset(&now);

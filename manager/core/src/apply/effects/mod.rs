@@ -11,27 +11,31 @@
 //! | `values` | a variable or a secret is lost or replaced |
 //! | `inputs` | the services would be made from other files |
 //! | `exposure` | a guard disappears, or a port opens |
-//! | `serving` | a host, a port or the name of a service no longer answers |
+//! | `serving` | a route, a port or the name of a service no longer answers |
 //!
 //! What only nodes and backup targets can show, such as data beside a new volume, arrives as [`Remarks::losses`].
 
 pub(super) mod consent;
 mod data;
 mod exposure;
+mod hosts;
 mod inputs;
 mod serving;
 mod values;
 
 use std::collections::BTreeMap;
 
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::document::Unreadable;
+use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::plan::{Loss, Plan, PlanStep};
 use skep_proto::model::stack::wanted::Wanted;
 
 pub(crate) use self::serving::names_host;
 use super::plan::Observed;
 use super::{History, Remarks};
+use crate::store::State;
 use crate::view::View;
 
 /// The services of a stack, by name.
@@ -101,6 +105,25 @@ impl AskedBy {
     }
 }
 
+/// The harm of Docker's rollback of one service. That request has no place for a consent.
+///
+/// # Errors
+/// If the stack's document cannot be read.
+pub(crate) fn of_service_rollback(
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+    state: &State,
+) -> Result<Vec<Loss>, Unreadable> {
+    let name = &old.annotations.name;
+    let mut losses = exposure::guards(&[(name, old)].into(), &[(name, new)].into());
+    let path = old.annotations.labels.get(STACK_LABEL).map(|stack| Stack::path(stack));
+    if let Some(document) = path.and_then(|path| state.documents().named(&path)) {
+        losses.extend(values::outdated(old, new, &document.read::<Stack>()?.variables));
+        losses.extend(values::withdrawn(old, new));
+    }
+    Ok(losses)
+}
+
 /// # Errors
 /// If the stack's document cannot be read.
 pub(super) fn of(change: &StackTransition<'_>) -> Result<Vec<Effect>, Unreadable> {
@@ -110,16 +133,18 @@ pub(super) fn of(change: &StackTransition<'_>) -> Result<Vec<Effect>, Unreadable
         (AskedBy::Nothing, change.remarks.losses.clone()),
         (AskedBy::Nothing, data::handovers(change)),
         (AskedBy::Nothing, data::of_other_stacks(change)?),
+        (AskedBy::Nothing, data::left_after_undo(change)),
         (AskedBy::Edit, data::left_behind(change)),
         (AskedBy::Nothing, values::unset(change)),
         (AskedBy::Nothing, values::of_last_shell(change)),
+        (AskedBy::Nothing, values::respelt(change)),
         (AskedBy::Edit, values::credentials(change)?),
         (AskedBy::EditOrReturn, values::dropped(change)),
         (AskedBy::EditOrReturn, values::secrets(change)),
-        (AskedBy::Edit, exposure::guards(change)),
+        (AskedBy::Edit, exposure::guards(&change.before, &change.after)),
         (AskedBy::Edit, exposure::ports(change)),
         (AskedBy::Nothing, serving::closed_ports(change)),
-        (AskedBy::EditWithWarning, serving::hosts(change)),
+        (AskedBy::EditWithWarning, serving::routes(change)),
         (AskedBy::Edit, serving::names(change)),
     ];
     Ok(found.into_iter().flat_map(|(asked_by, losses)| asked_by.of(losses)).collect())

@@ -1,4 +1,4 @@
-//! Hosts, ports and names of services that would no longer answer.
+//! Routes, ports and names of services that would no longer answer.
 
 use std::collections::BTreeSet;
 
@@ -7,16 +7,23 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::stack::plan::{Loss, LossKind, PlanStep};
 
 use super::StackTransition;
+use super::hosts::{Hosts, covers};
 
-pub(super) fn hosts(change: &StackTransition<'_>) -> Vec<Loss> {
-    let routes = change.after.values().flat_map(|spec| spec.routes());
-    let mut known: BTreeSet<_> = routes.map(|route| &route.host).collect();
+/// Routes whose requests no route would get. The loss of a whole host has the host's name.
+pub(super) fn routes(change: &StackTransition<'_>) -> Vec<Loss> {
+    let after = Hosts::of(&change.after);
+    let mut named = BTreeSet::new();
     let mut losses = Vec::new();
     for (service, spec) in &change.before {
-        for host in spec.routes().iter().map(|route| &route.host) {
-            if !host.is_empty() && known.insert(host) {
-                let text = format!("after this apply, the stack no longer serves {host}");
-                losses.push(Loss::new(LossKind::Service, host, service, text));
+        for route in spec.routes().iter().filter(|route| !route.host.is_empty()) {
+            if after.routes(&route.host).any(|other| covers(other, &route.path)) {
+                continue;
+            }
+            let keeps_host = after.routes(&route.host).next().is_some();
+            let name = if keeps_host { route.address() } else { route.host.clone() };
+            if named.insert(name.clone()) {
+                let text = format!("after this apply, the stack no longer serves {name}");
+                losses.push(Loss::new(LossKind::Service, &name, service, text));
             }
         }
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::document::Unreadable;
+use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{Loss, LossKind};
 use skep_proto::model::stack::revision::newer_secrets;
-use skep_proto::model::stack::wanted::variables::Part;
+use skep_proto::model::stack::variables::{Variables, concealed};
+use skep_proto::model::stack::wanted::variables::{Part, Respelt};
 use skep_proto::model::{FileKind, ServiceSpec};
 use skep_proto::reference::{full_image, without_digest};
 
@@ -114,6 +116,54 @@ pub(super) fn credentials(change: &StackTransition<'_>) -> Result<Vec<Loss>, Unr
         }
     }
     Ok(losses)
+}
+
+/// Variables that would have another value in place of a stored one.
+pub(super) fn outdated(old: &ServiceSpec, new: &ServiceSpec, stored: &Variables) -> Vec<Loss> {
+    let service = &new.annotations.name;
+    let present = environment(old);
+    let next = environment(new);
+    let mut losses = Vec::new();
+    for (name, Confidential(value)) in stored {
+        let has_value = |variable: &str, text: &str| {
+            (variable == name && text == value) || concealed(text, [(name, value)]) != text
+        };
+        let mut users = present.iter().filter(|(variable, text)| has_value(variable, text));
+        if users.any(|(variable, _)| next.get(variable).is_none_or(|text| !has_value(variable, text))) {
+            let text = format!("{service} would run without the stored value of {name}");
+            losses.push(Loss::new(LossKind::Value, name, service, text));
+        }
+    }
+    losses
+}
+
+/// Credentials that are empty now, as after `skep env unset`, and would get a value again.
+pub(super) fn withdrawn(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Loss> {
+    let service = &new.annotations.name;
+    let next = environment(new);
+    let lines = old.task.containers.iter().flat_map(|container| &container.env);
+    let empty = lines.filter_map(|line| line.strip_suffix('='));
+    let returning = empty.filter(|name| next.get(name).is_some_and(|value| credential(name, value).is_some()));
+    let loss =
+        |name| Loss::new(LossKind::Value, name, service, format!("{service} would get a withdrawn value of {name}"));
+    returning.map(loss).collect()
+}
+
+/// Variables that run with the spelling of the file, although Compose reads a number or a boolean there.
+pub(super) fn respelt(change: &StackTransition<'_>) -> Vec<Loss> {
+    let mut losses = Vec::new();
+    for Respelt { service, name, written } in change.wanted.directives.variables.iter().flat_map(|all| &all.respelt) {
+        let has_spelling = |spec: &&ServiceSpec| environment(spec).get(name.as_str()) == Some(&written.as_str());
+        if change.before.get(service).is_some_and(has_spelling) && !change.after.get(service).is_some_and(has_spelling)
+        {
+            let text = format!(
+                "{service} would get another value for {name}, because Compose reads a number or a boolean where the \
+                 file has no quotes: add quotes to keep the value"
+            );
+            losses.push(Loss::new(LossKind::Value, name, service, text));
+        }
+    }
+    losses
 }
 
 /// The whole value of a variable whose name says so, or the password in a URL.

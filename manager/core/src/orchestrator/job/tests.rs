@@ -32,6 +32,11 @@ fn fast(condition: RestartCondition, max_attempts: Option<u64>) -> RestartPolicy
     RestartPolicy { condition, delay: Some(Duration::ZERO), max_attempts, window: None }
 }
 
+fn force_drain(node: &mut skep_proto::model::Node) {
+    node.spec.availability = Availability::Drain;
+    node.spec.annotations.labels.insert(skep_proto::labels::FORCE_DRAIN_LABEL.into(), "true".into());
+}
+
 #[test]
 fn a_job_runs_with_limited_concurrency_until_it_has_completed_often_enough() {
     let mut world = World::new().nodes(2);
@@ -104,12 +109,12 @@ fn a_job_that_returns_to_an_earlier_spec_runs_again() {
 }
 
 #[test]
-fn a_task_stopped_by_a_drain_has_not_completed() {
+fn a_task_stopped_by_a_forced_drain_has_not_completed() {
     let mut world = World::new().nodes(2);
     let id = job(&mut world, 1, 1, |_| {});
     world.settle();
     let node = world.running(id)[0].node.unwrap();
-    world.update_node(node, |n| n.spec.availability = Availability::Drain);
+    world.update_node(node, force_drain);
     world.settle();
     let running = world.running(id);
     assert_eq!((running.len(), completed(&world, id).len()), (1, 0));
@@ -135,13 +140,13 @@ fn a_global_job_completes_once_on_each_node_including_new_ones() {
 }
 
 #[test]
-fn a_global_job_waits_for_a_lost_node_and_stops_on_a_drained_one() {
+fn a_global_job_waits_for_a_lost_node_and_stops_in_a_forced_drain() {
     let mut world = World::new().nodes(2);
     let id = world.add_service("job", ServiceMode::GlobalJob, |_| {});
     world.settle();
     let [first, second] = [0, 1].map(|at| world.running(id)[at].node.unwrap());
     world.update_node(first, |n| n.state = NodeState::Down);
-    world.update_node(second, |n| n.spec.availability = Availability::Drain);
+    world.update_node(second, force_drain);
     world.settle();
     assert_eq!(world.running(id).iter().map(|t| t.node.unwrap()).collect::<Vec<_>>(), [first]);
     world.update_node(second, |n| n.spec.availability = Availability::Active);

@@ -7,7 +7,8 @@ use skep_proto::model::{ServiceMode, TaskState};
 
 use super::is_available;
 use super::progress::{self, Stage};
-use crate::orchestrator::update::{self, OccupiedSlot};
+use crate::orchestrator::occupied::OccupiedSlot;
+use crate::orchestrator::update;
 use crate::orchestrator::{Input, MustMove, desire, must_move};
 use crate::reconcile::{Env, Plan};
 use crate::store::Group;

@@ -13,7 +13,8 @@ use crate::orchestrator::replicated::{JudgedSlot, Tended, start_or_hold};
 use crate::orchestrator::slot::Slot;
 use crate::orchestrator::{Creation, Input, Start, update};
 use crate::placement::budget::Kept;
-use crate::placement::needs_room_of;
+use crate::placement::columns::Cache;
+use crate::placement::succession::Succession;
 use crate::reconcile::{Env, Plan};
 use crate::store::Group;
 
@@ -82,9 +83,12 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
     if spare == 0 && may_yield && pods.iter().filter(|pod| pod.is_available).count() >= replicas {
         let successors: BTreeMap<_, _> =
             new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))).collect();
+        let mut cache = Cache::default();
         old.retain(|pod| {
             let pair = successors.get(&pod.slot).zip(pod.tasks.newest_live());
-            pair.is_some_and(|(next, (handle, present))| needs_room_of(input.state, next, handle, present, false))
+            pair.is_some_and(|(next, (earlier_handle, earlier))| {
+                Succession { next, earlier, earlier_handle, may_stop_first: false }.needs_room(input.state, &mut cache)
+            })
         });
         spare = 1;
     }

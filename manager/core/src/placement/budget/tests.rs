@@ -51,11 +51,11 @@ fn make_unready(world: &mut World, task: &Task) {
 fn a_drain_stops_a_pod_only_when_the_one_before_it_runs_again() {
     let (mut world, ids) = drained(at_most_one_missing(), |_| {});
     let left = all(&world, ids);
-    assert_eq!(left.len(), 3);
-    assert_eq!(
-        why_kept(&world.view(), left[0].id).unwrap().to_string(),
-        "the disruption budget db needs 3 healthy pods and has 3"
-    );
+    assert_eq!(left.len(), 4, "the first has no other place");
+    let mut reasons: Vec<_> = left.iter().map(|task| why_kept(&world.view(), task.id).unwrap().to_string()).collect();
+    reasons.sort();
+    assert_eq!(reasons[0], "no suitable node (1 node not available for new tasks)");
+    assert_eq!(reasons[1..], ["the disruption budget db needs 3 healthy pods and has 3"; 3]);
     world.add_zoned_node("n2", "");
     for _ in 0..100 {
         let groups = world.plans().groups.into_iter().chain(world.agent_reports()).collect();
@@ -108,7 +108,12 @@ fn a_pod_that_is_not_ready_goes_if_the_budget_is_met_or_its_policy_says_so() {
         let (mut world, node, ids) = running(Budget { frees_unhealthy, ..at_most_one_missing() }, |_| {});
         let before = all(&world, ids);
         before[..unready].iter().for_each(|task| make_unready(&mut world, task));
+        world.add_zoned_node("n2", "");
+        world.agents_run = false;
         drain(&mut world, node);
+        // The replacements are prepared, and do not start.
+        world.propose(world.agent_reports());
+        world.settle();
         let ids_of = |tasks: &[Task]| tasks.iter().map(|task| task.id).collect::<Vec<_>>();
         assert_eq!(ids_of(&all(&world, ids)), ids_of(&before[4 - staying..]));
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// The variables that the files refer to. It has no values.
+/// The variables that the files refer to. Those of a revision have no values.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VariableUse {
@@ -18,6 +18,18 @@ pub struct VariableUse {
     /// Services, each with a variable that its `env_file` leaves empty. No part of a revision.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub empty_in_files: BTreeSet<(String, String)>,
+    /// No part of a revision.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub respelt: BTreeSet<Respelt>,
+}
+
+/// A variable that a file writes as a number or a boolean, and whose value therefore has another spelling.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Respelt {
+    pub service: String,
+    pub name: String,
+    /// As the file has it.
+    pub written: String,
 }
 
 /// Where a variable ends up in a spec.
@@ -36,6 +48,6 @@ pub enum Part {
 
 impl VariableUse {
     pub(super) fn remembered(&self) -> Self {
-        Self { unset: BTreeMap::new(), empty_in_files: BTreeSet::new(), ..self.clone() }
+        Self { set: self.set.clone(), lacking_files: self.lacking_files.clone(), ..Self::default() }
     }
 }

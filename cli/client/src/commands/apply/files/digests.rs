@@ -13,32 +13,30 @@ use skep_proto::model::survey::MAX_COMPARED_BYTES;
 use super::Source;
 
 /// Each apply reads these files, and each revision stores their digests.
-const MAX_TRACKED: usize = 2000;
+const MAX_FILES: usize = 2000;
 const MAX_BYTES: u64 = 16 << 20;
-/// Outside a repository, a folder with more entries is taken for data.
-const MAX_UNTRACKED: usize = 100;
 
-/// In a repository those are the tracked files, and elsewhere the files of a small folder that are not ignored.
+/// In a repository those are the tracked files, and elsewhere the files that are not ignored.
 pub fn of(root: &Path, project: &Path) -> Option<Digests> {
     if root.is_file() {
         return read(root, vec![root.canonicalize().ok()?], false);
     }
     match super::tracking::tracked(root) {
-        Some(names) if names.len() > MAX_TRACKED => None,
+        Some(names) if names.len() > MAX_FILES => None,
         Some(names) => read(root, names.iter().map(|name| root.join(OsStr::from_bytes(name))).collect(), true),
         None => {
             let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
             let super::scan::Exclusions { ignore, prefix, .. } = source.ignore().ok()?;
             let is_ignored =
                 |path: &PathBuf| ignore.excludes(&join(prefix, path.trim_prefix(root).as_os_str().as_bytes()));
-            read(root, walk(root, MAX_UNTRACKED)?.into_iter().filter(|path| !is_ignored(path)).collect(), false)
+            read(root, walk(root, MAX_FILES)?.into_iter().filter(|path| !is_ignored(path)).collect(), false)
         }
     }
 }
 
 /// For a checkout that has only what git tracks.
 pub fn of_commit(root: &Path) -> Option<Digests> {
-    if root.is_dir() { read(root, walk(root, MAX_TRACKED)?, true) } else { of(root, root) }
+    if root.is_dir() { read(root, walk(root, MAX_FILES)?, true) } else { of(root, root) }
 }
 
 fn walk(root: &Path, limit: usize) -> Option<Vec<PathBuf>> {
@@ -85,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_repository_only_tracked_files_count_and_elsewhere_only_small_folders() {
+    fn in_a_repository_only_tracked_files_count_and_elsewhere_all_up_to_the_limit() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         let write = |name: &str| fs::write(folder.path().join(name), name).unwrap();
@@ -101,7 +99,7 @@ mod tests {
         fs::write(root.join(".skepignore"), "sites\n.skepignore").unwrap();
         assert_eq!(names(root), Some((vec!["/a.conf".into()], false)));
 
-        (0..MAX_UNTRACKED).for_each(|number| write(&format!("table-{number}")));
+        (0..MAX_FILES).for_each(|number| write(&format!("table-{number}")));
         assert_eq!(names(root), None);
         for arguments in [&["init", "-q"][..], &["add", "sites"]] {
             assert!(Command::new("git").args(arguments).current_dir(root).status().unwrap().success());
