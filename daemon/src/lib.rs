@@ -1,6 +1,7 @@
 //! The daemon: its configuration, and how its parts are put together.
 
 mod api;
+mod commit_status;
 pub mod config;
 mod duties;
 mod encryption;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use anyhow::Context;
 use config::{Config, Flags};
 use duties::DutyParts;
+use futures_util::FutureExt;
 use node::NodeServices;
 use rustix::fs::FlockOperation;
 use skep_dashboard::{Dashboard, Services};
@@ -39,6 +41,7 @@ use skep_io::task::{boxed, erase};
 use skep_observe::notify;
 use skep_observe::observer::Observer;
 use skep_operations::Backend;
+use skep_operations::access::DEVELOPER_PORT;
 use skep_proto::model::ContainerId;
 use skep_proto::model::node::Departure;
 use swarm::NodeSwarm;
@@ -173,9 +176,13 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         addresses.0.watch_addresses(addresses.1).await;
         Ok(())
     }));
+    let for_tokens = docker::with_tokens(router.clone(), of_tokens.clone(), dashboard.tls_router());
     if let Some(listener) = api::open_dashboard(&config.api, of_tokens.swarm.clone()).await? {
-        let router = docker::with_tokens(router.clone(), of_tokens, dashboard.tls_router());
-        servers.spawn(erase(docker::serve(listener, router, stop.clone(), SHUTDOWN_GRACE)));
+        servers.spawn(erase(docker::serve(listener, for_tokens.clone(), stop.clone(), SHUTDOWN_GRACE)));
+    }
+    if config.api.dashboard.as_ref().is_none_or(|(address, _)| address.port() != DEVELOPER_PORT) {
+        let serving = api::serve_developers(of_tokens.swarm, for_tokens, stop.clone());
+        servers.spawn(erase(serving.map(Ok)));
     }
     for listener in api::open_read_only(&config.api).await? {
         servers.spawn(erase(docker::serve(listener, docker::read_only(router.clone()), stop.clone(), SHUTDOWN_GRACE)));
@@ -285,7 +292,7 @@ fn data_path(config: &Config) -> IpAddr {
 
 fn dashboard(backend: Backend) -> Dashboard {
     let send = |url: String, message| Box::pin(async move { notify::send(&url, &message).await }) as _;
-    let services = Services { send: Arc::new(send) };
+    let services = Services { send: Arc::new(send), author: docker::extract::author };
     Dashboard::new(Observer::new(backend), services)
 }
 

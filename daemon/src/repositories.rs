@@ -19,7 +19,9 @@ use skep_operations::Backend;
 use skep_proto::git::{GitAddress, GitScheme};
 use skep_proto::model::follow::{ApplyFlags, Cause, Commit, Follow};
 use skep_proto::text::printable;
-use skep_stack::follow::{Deployer, Failure, Head, LookError, Order, Report, address, deploy_key};
+use skep_stack::follow::{
+    Deployer, Failure, Head, LookError, Order, Report, StatusError, StatusRequest, address, deploy_key,
+};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::process::Command;
@@ -110,6 +112,10 @@ async fn forward(output: impl AsyncRead + Unpin, reports: &Sender<Report>) -> io
 
 #[async_trait]
 impl Deployer for Repositories {
+    async fn set_status(&self, follow: &Follow, request: StatusRequest) -> Result<(), StatusError> {
+        crate::commit_status::send(&follow.source, request).await
+    }
+
     async fn head(&self, follow: &Follow) -> Result<Head, LookError> {
         let address = address(&follow.source)?;
         let keys = Scratch::below(&self.keys)?;

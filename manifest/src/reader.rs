@@ -117,6 +117,8 @@ pub struct Options {
     pub domain: String,
     /// `None` for production.
     pub own_environment: Option<Environment>,
+    /// The files with production's values that an earlier reading of the same files has found.
+    pub production_files: BTreeSet<String>,
 }
 
 impl Options {
@@ -330,7 +332,7 @@ impl Opened<'_> {
         if problems.count() > 0 {
             return Err(self.problems.into_error());
         }
-        let keep = || crate::sources::keep(&self.project.production, self.inputs, self.options, &self.problems);
+        let keep = || crate::sources::keep(&self.project, self.inputs, self.options, &self.problems);
         Ok(Stack {
             kept: self.kubes.is_empty().then(keep).flatten(),
             name: self.name,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use skep_proto::model::stack::wanted::sources::{SourceFile, Sources};
 
-use crate::compose::dotenv;
+use crate::compose::{Project, dotenv};
 use crate::reader::{self, Disk, Input, Options, VariableFile};
 use crate::{Problems, Stack};
 
@@ -25,7 +25,12 @@ pub(crate) enum Need {
 struct Kept<'a>(&'a Sources);
 
 /// `None` if they are too large.
-pub(crate) fn keep(project: &str, inputs: &[Input], options: &Options, problems: &Problems) -> Option<Box<Sources>> {
+pub(crate) fn keep(
+    project: &Project,
+    inputs: &[Input],
+    options: &Options,
+    problems: &Problems,
+) -> Option<Box<Sources>> {
     let used: BTreeSet<_> =
         problems.references().values().flat_map(|one| one.set.iter().chain(&one.valueless)).collect();
     let is_used = |name: &str| used.contains(&name.to_owned()) || name == "COMPOSE_PROFILES";
@@ -47,7 +52,8 @@ pub(crate) fn keep(project: &str, inputs: &[Input], options: &Options, problems:
     let has_home = inputs.iter().map(|input| &input.text).chain(files.values()).any(|text| text.contains('~'));
     shell.retain(|name, _| is_used(name) || (name == "HOME" && has_home));
     Some(Box::new(Sources {
-        project: project.to_owned(),
+        project: project.production.clone(),
+        production_files: project.production_files.clone(),
         environment: options.own_environment.clone(),
         directory: shown(&options.directory),
         inputs: inputs.iter().map(input).collect(),
@@ -82,6 +88,7 @@ pub fn read_again(sources: &Sources) -> Result<Stack, Problems> {
         stored: sources.stored.clone(),
         domain: sources.domain.clone(),
         own_environment: sources.environment.clone(),
+        production_files: sources.production_files.clone(),
         // A stack whose last stored variable is gone still has this file.
         earlier_dotenv: Some(String::new()),
         ..Options::default()

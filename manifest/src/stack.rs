@@ -90,9 +90,12 @@ impl Stack {
         self.parts.services.retain(|service| !directives.inactive.contains(&service.spec.annotations.name));
     }
 
-    /// Gives the images that it builds their default names, also in the services that only run them.
+    /// Gives the images of an environment their default names, also in the services that only run them and in the
+    /// Dockerfiles that begin with them.
     pub fn use_default_image_names(&mut self, is_built: impl Fn(&ImageBuild) -> bool) {
+        let Some(production) = self.checkout.as_ref().and_then(|checkout| checkout.production.as_ref()) else { return };
         let mut names = BTreeMap::new();
+        let mut bases = BTreeMap::new();
         for StackService { key, spec, build, .. } in &mut self.parts.services {
             let Some((build, container)) =
                 build.as_mut().filter(|build| is_built(build)).zip(spec.task.containers.first_mut())
@@ -101,8 +104,18 @@ impl Stack {
             };
             let own = default_image(&self.name, key);
             let earlier = std::mem::replace(&mut container.image, own.clone());
-            names.extend(build.tags.drain(..).chain([earlier]).map(|name| (full_image(&name), own.clone())));
+            for name in build.tags.drain(..).chain([earlier, default_image(production, key)]) {
+                names.insert(full_image(&name), own.clone());
+                bases.insert(name, own.clone());
+            }
             build.has_image = false;
+        }
+        for StackService { key, build, .. } in &mut self.parts.services {
+            let Some(build) = build else { continue };
+            // A build may begin with the image whose name it then takes.
+            let own = default_image(&self.name, key);
+            build.contexts.clone_from(&bases);
+            build.contexts.retain(|name, image| *image != own && name != image);
         }
         for task in self.parts.services.iter_mut().map(|service| &mut service.spec.task) {
             let of_steps = task.pre_deploy.iter_mut().map(|step| &mut step.image);
@@ -199,6 +212,8 @@ pub struct ImageBuild {
     pub platforms: Vec<String>,
     /// The service also names an image, which can run without a build.
     pub has_image: bool,
+    /// The images that take the place of those which the Dockerfile names.
+    pub contexts: BTreeMap<String, String>,
 }
 
 impl ImageBuild {

@@ -126,6 +126,18 @@ impl Ignore {
         lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
     }
 
+    /// The pattern that excludes exactly this path.
+    pub fn literal(path: &str) -> String {
+        let mut pattern = String::new();
+        for character in path.chars() {
+            if "*?[\\!".contains(character) {
+                pattern.push('\\');
+            }
+            pattern.push(character);
+        }
+        pattern
+    }
+
     /// Compiles patterns, exceptions (`!`) included.
     ///
     /// # Errors

@@ -13,11 +13,12 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use skep_operations::access::{self, Credential};
 use skep_proto::ControlError;
 use skep_proto::origin::is_same_host;
+use skep_stack::StackLimit;
 
 use crate::routes::{failed, html};
 use crate::session::{self, Session};
 use crate::view::messages;
-use crate::{App, Transport};
+use crate::{App, Transport, developer};
 
 /// Nothing but our own files; scripts make HTML in one place (`ui/app.js`).
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -28,6 +29,7 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Paths that need no session.
 fn is_public(path: &str) -> bool {
     path.starts_with("/login/")
+        || path == "/logout"
         || ["/app.css", "/app.js", "/session.js", "/term.js", "/mark.svg", "/mark-bad.svg"].contains(&path)
 }
 
@@ -47,6 +49,11 @@ pub async fn check(State(app): State<App>, mut request: Request, next: Next) -> 
         failed(&error)
     } else {
         match find_session(&app, headers, proof.as_deref()).await {
+            Some((session, _)) if is_beyond_limit(&app, &session, request.uri().path()) => {
+                let text =
+                    "A developer has only the pages of their own stacks, and no terminal in a privileged service.";
+                html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response()
+            }
             Some((session, credential)) => {
                 request.extensions_mut().insert(session);
                 let credential =
@@ -67,6 +74,11 @@ pub async fn check(State(app): State<App>, mut request: Request, next: Next) -> 
         }
     };
     with_headers(response)
+}
+
+fn is_beyond_limit(app: &App, session: &Session, path: &str) -> bool {
+    let Some(limit) = &session.limit else { return false };
+    !app.observer.backend().control().is_ok_and(|control| developer::admits(limit, path, &control.state()))
 }
 
 /// The node's own socket, through which `skep dashboard` comes, needs no leader.
@@ -136,15 +148,23 @@ async fn find_session(app: &App, headers: &HeaderMap, proof: Option<&str>) -> Op
         let token = access::find_token(&state, token, now)?;
         let credential = Credential::new(backend, &state, &[&token.path()], token.expires);
         let expires = token.expires.unwrap_or(skep_proto::model::Timestamp(u64::MAX));
-        return Some((Session { name: token.name, role: token.role, expires }, credential));
+        return Some((Session { name: token.name, role: token.role, expires, token: None, limit: None }, credential));
     }
     let (cookie, proof) = cookie(app, headers).zip(proof)?;
     // Another manager may have just made the key.
     session::key(&*control).await.ok()?;
     let state = control.state();
     let key = session::read_key(&state).filter(|key| session::is_proof(proof, cookie, key))?;
-    let session = Session::verify(cookie, &key, now)?;
-    let credential = Credential::new(backend, &state, &[&session::key_path()], Some(session.expires));
+    let mut session = Session::verify(cookie, &key, now)?;
+    let mut paths = vec![session::key_path()];
+    if let Some(id) = session.token {
+        let token = access::tokens(&state).into_iter().find(|token| token.name == session.name)?;
+        state.document(&token.path()).filter(|document| document.id == id)?;
+        session.limit = Some(StackLimit::of(&token, &state));
+        paths.push(token.path());
+    }
+    let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+    let credential = Credential::new(backend, &state, &paths, Some(session.expires));
     Some((session, credential))
 }
 

@@ -8,6 +8,7 @@
 //! `serve_connection` serves them there.
 
 mod compress;
+mod developer;
 mod form;
 mod guard;
 mod live;
@@ -50,10 +51,14 @@ const MAX_REQUEST: usize = 1 << 20;
 pub type SendMessage =
     Arc<dyn Fn(String, serde_json::Value) -> BoxFuture<'static, Result<(), NotifyError>> + Send + Sync>;
 
+/// Names the client of a request to the API.
+pub type AuthorOf = fn(&http::request::Parts) -> Option<Arc<str>>;
+
 /// What the daemon does for the dashboard.
 #[derive(Clone)]
 pub struct Services {
     pub send: SendMessage,
+    pub author: AuthorOf,
 }
 
 /// How browsers reach the dashboard.
@@ -96,6 +101,7 @@ struct Shared {
     terminals: Terminals,
     storage: routes::storage::Latest,
     send: SendMessage,
+    author: AuthorOf,
 }
 
 /// What handlers work with.
@@ -108,7 +114,7 @@ struct App {
 
 impl Dashboard {
     pub fn new(observer: Observer, services: Services) -> Self {
-        let Services { send } = services;
+        let Services { send, author } = services;
         let shared = Shared {
             links: Links::default(),
             pages: Pages::default(),
@@ -119,6 +125,7 @@ impl Dashboard {
             terminals: Terminals::default(),
             storage: Mutex::default(),
             send,
+            author,
         };
         Self { observer, shared: Arc::new(shared) }
     }

@@ -32,6 +32,7 @@ pub(crate) fn pages() -> Router<App> {
         .route("/apply", get(apply::show).post(apply::run))
         .route("/do", post(actions::perform))
         .route("/login/{secret}", get(login::open).post(login::open))
+        .route("/logout", post(login::close))
         .route("/terminal/{container}", get(terminal::show))
         .route("/terminal/{container}/open", post(terminal::open))
         .route("/terminal/{container}/in", post(terminal::send))

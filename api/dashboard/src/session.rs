@@ -19,7 +19,8 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::SessionKey;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::role::Role;
-use skep_proto::model::{Timestamp, Version};
+use skep_proto::model::{DocumentId, Timestamp, Version};
+use skep_stack::StackLimit;
 
 /// Name of the document with the key.
 const KEY_NAME: &str = "sessions";
@@ -34,6 +35,10 @@ pub struct Session {
     pub name: String,
     pub role: Role,
     pub expires: Timestamp,
+    /// For a developer, the id of the token `name`. The session ends with that token.
+    pub token: Option<DocumentId>,
+    /// The stacks of that token. It is no part of the cookie: the guard reads it for each request.
+    pub limit: Option<StackLimit>,
 }
 
 /// The key that signs sessions; made when it is needed first.
@@ -97,9 +102,19 @@ pub fn is_proof(given: &str, cookie: &str, key: &[u8]) -> bool {
 }
 
 impl Session {
+    /// Whether it may apply files, roll stacks back, set variables and open terminals, within its limit.
+    pub fn may_deploy(&self) -> bool {
+        self.role == Role::Admin || self.limit.is_some()
+    }
+
     /// The value of the cookie.
     pub fn sign(&self, key: &[u8]) -> String {
-        let text = format!("1.{}.{}.{}", self.role, self.expires.0, hex::encode(self.name.as_bytes()));
+        let fields = format!("{}.{}.{}", self.role, self.expires.0, hex::encode(self.name.as_bytes()));
+        // A manager that knows no developers refuses version 2.
+        let text = match self.token {
+            Some(token) => format!("2.{fields}.{token}"),
+            None => format!("1.{fields}"),
+        };
         let signature = hex::encode(signature(key, &text).finalize().into_bytes());
         format!("{text}.{signature}")
     }
@@ -115,9 +130,13 @@ impl Session {
         let expires = parts.next()?;
         let name = parts.next()?;
         let expires = Timestamp(expires.parse().ok()?);
-        let session =
-            Self { name: String::from_utf8(hex::decode(name).ok()?).ok()?, role: role.parse().ok()?, expires };
-        (version == "1" && now < expires).then_some(session)
+        let token = match version {
+            "1" => None,
+            "2" => Some(parts.next()?.parse().ok()?),
+            _ => return None,
+        };
+        let name = String::from_utf8(hex::decode(name).ok()?).ok()?;
+        (now < expires).then_some(Self { name, role: role.parse().ok()?, expires, token, limit: None })
     }
 }
 
@@ -127,6 +146,7 @@ pub struct Links(Mutex<HashMap<String, Link>>);
 
 struct Link {
     grant: Grant,
+    token: Option<DocumentId>,
     expires: Timestamp,
     /// The key of sessions when the link was made. The link ends with it.
     key: Vec<u8>,
@@ -139,21 +159,21 @@ impl Links {
     }
 
     /// The secret part of a new link.
-    pub fn make(&self, grant: Grant, key: &[u8], now: Timestamp) -> String {
+    pub fn make(&self, grant: Grant, token: Option<DocumentId>, key: &[u8], now: Timestamp) -> String {
         let secret = hex::encode(rand::rng().random::<[u8; 24]>());
         let mut unused = self.unused();
         unused.retain(|_, link| now < link.expires);
         if unused.len() < MAX_LINKS {
-            unused.insert(secret.clone(), Link { grant, expires: now.after(LINK), key: key.to_vec() });
+            unused.insert(secret.clone(), Link { grant, token, expires: now.after(LINK), key: key.to_vec() });
         }
         secret
     }
 
     /// Uses a link up.
     pub fn open(&self, secret: &str, key: &[u8], now: Timestamp) -> Option<Session> {
-        let Grant { name, role, valid } =
-            self.unused().remove(secret).filter(|link| now < link.expires && link.key == key)?.grant;
-        Some(Session { name, role, expires: now.after(Duration::from_secs(valid)) })
+        let link = self.unused().remove(secret).filter(|link| now < link.expires && link.key == key)?;
+        let Grant { name, role, valid } = link.grant;
+        Some(Session { name, role, expires: now.after(Duration::from_secs(valid)), token: link.token, limit: None })
     }
 }
 
@@ -165,7 +185,13 @@ mod tests {
 
     #[test]
     fn a_cookie_is_read_with_the_key_that_signed_it_until_it_expires() {
-        let session = Session { name: "älice.x".into(), role: Role::Operator, expires: NOW.after(LINK) };
+        let session = Session {
+            name: "älice.x".into(),
+            role: Role::Operator,
+            expires: NOW.after(LINK),
+            token: Some(DocumentId(7)),
+            limit: None,
+        };
         let cookie = session.sign(b"key");
         assert_eq!(Session::verify(&cookie, b"key", NOW), Some(session.clone()));
         assert_eq!(Session::verify(&cookie, b"other", NOW), None);
@@ -180,18 +206,18 @@ mod tests {
     fn a_link_works_once_and_for_ten_minutes() {
         let links = Links::default();
         let grant = Grant { name: "alice".into(), role: Role::Viewer, valid: 60 };
-        let secret = links.make(grant.clone(), b"key", NOW);
+        let secret = links.make(grant.clone(), None, b"key", NOW);
         let session = links.open(&secret, b"key", NOW).unwrap();
         assert_eq!((session.role, session.expires), (Role::Viewer, Timestamp(NOW.0 + 60_000)));
         assert_eq!(links.open(&secret, b"key", NOW), None);
-        let late = links.make(grant, b"key", NOW);
+        let late = links.make(grant, None, b"key", NOW);
         assert_eq!(links.open(&late, b"key", NOW.after(LINK)), None);
     }
 
     #[test]
     fn wrong_links_do_not_lock_a_right_one_out_and_a_link_ends_with_the_sessions() {
         let links = Links::default();
-        let make = || links.make(Grant { name: "a".into(), role: Role::Viewer, valid: 60 }, b"key", NOW);
+        let make = || links.make(Grant { name: "a".into(), role: Role::Viewer, valid: 60 }, None, b"key", NOW);
         let right = make();
         let ended = make();
         (0..100).for_each(|_| assert_eq!(links.open("wrong", b"key", NOW), None));

@@ -65,7 +65,11 @@ function follow(revision) {
   const at = encodeURIComponent(location.pathname + location.search)
   feed = new EventSource(withProof(`/live?at=${at}&revision=${revision}`))
   feed.onopen = () => { byId('offline').hidden = true }
-  feed.onerror = () => { byId('offline').hidden = false }
+  feed.onerror = () => {
+    byId('offline').hidden = false
+    // A browser reconnects by itself after a broken connection, but not after an answer with an error.
+    if (feed.readyState === EventSource.CLOSED) setTimeout(reconnect, 2000)
+  }
   feed.addEventListener('gone', () => { feed.close(); location.reload() })
   feed.onmessage = event => {
     const fresh = new Map()
@@ -77,6 +81,13 @@ function follow(revision) {
     ages()
     sift()
   }
+}
+async function reconnect() {
+  if (document.hidden || feed.readyState !== EventSource.CLOSED) return
+  const answer = await fetch(withProof('/services'), { method: 'HEAD' }).catch(() => undefined)
+  if (answer?.status !== 401) return follow(0)
+  byId('offline').hidden = true
+  byId('ended').hidden = false
 }
 if (document.body.dataset.revision) {
   follow(document.body.dataset.revision)
@@ -120,6 +131,8 @@ sift()
 const quoted = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`
 /** Shows the command for what the form's field has now. @param {any} form */
 function spell(form) {
+  // Who may not act has the command, but no field.
+  if (!one('button:not(.copy)', form)) return
   const value = (/** @type {string} */ _, /** @type {string} */ name) => quoted(form.elements[name].value)
   one('code', form).textContent = form.dataset.command.replace(/\{(\w+)\}/g, value)
 }
@@ -138,6 +151,10 @@ document.addEventListener('click', async event => {
   copy.textContent = 'Copied'
   setTimeout(() => { copy.textContent = 'Copy' }, 1500)
 })
+
+const logout = one('#logout button')
+if (logout) logout.textContent = `Sign out ${localStorage.getItem('user') ?? ''}`
+byId('back')?.addEventListener('click', (/** @type {Event} */ event) => { event.preventDefault(); history.back() })
 
 // --- Keyboard shortcuts ----------------------------------------------------------------------------------------------
 

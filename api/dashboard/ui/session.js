@@ -10,10 +10,11 @@ function withProof(url) {
 }
 
 {
-  const { proof, resume } = document.documentElement.dataset
+  const { proof, user, resume } = document.documentElement.dataset
   const shown = new URL(location.href)
   if (proof) {
     localStorage.setItem('proof', proof)
+    localStorage.setItem('user', user ?? '')
     location.replace(withProof('/'))
   } else if (resume !== undefined) {
     location.replace(withProof(location.href))

@@ -3,6 +3,8 @@
 //! Only the routes in [`READABLE`] are served, and their answers have only the fields that `skep_docker_json::visible`
 //! lists.
 
+mod commands;
+mod developer;
 mod limited;
 mod mask;
 mod repository;

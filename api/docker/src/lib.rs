@@ -6,6 +6,7 @@
 //! The public modules are what `api/skep` needs to answer in the same form.
 
 mod access;
+mod activities;
 mod api_version;
 mod client_socket;
 mod closable;
@@ -55,13 +56,15 @@ pub fn router(backend: Backend, host: Host, extensions: Router) -> Router {
     let version = host.version.clone();
     let buildkit = backend.engine.builder().map(BuildKit::new);
     let app = App { started_at: (backend.clock)(), backend, local: local.clone(), host, compose: Default::default() };
+    let recording = axum::middleware::from_fn_with_state(app.clone(), activities::record);
     let proxied = routes::containers::container_routes()
         .merge(routes::exec::routes())
         .merge(routes::build::routes(buildkit.clone()))
         .with_state(local)
         .layer(axum::middleware::from_fn_with_state(app.clone(), proxy::route))
         .layer(axum::middleware::from_fn_with_state(app.clone(), one_host::refusals::guard))
-        .layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check));
+        .layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check))
+        .layer(recording.clone());
     let builds = buildkit.map(|buildkit| buildkit.routes()).unwrap_or_default();
     let routes = Router::new()
         .merge(routes::system::routes())
@@ -71,7 +74,7 @@ pub fn router(backend: Backend, host: Host, extensions: Router) -> Router {
         .merge(routes::services::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
-        .merge(routes::volumes::routes())
+        .merge(routes::volumes::routes().layer(recording))
         .merge(routes::images::routes())
         .merge(routes::images::transfer::routes())
         .merge(routes::secrets::routes())

@@ -18,7 +18,7 @@ use skep_control::ControlPlane;
 use skep_core::stacks::Draft;
 use skep_core::view::View;
 use skep_operations::Backend;
-use skep_operations::access::create_token;
+use skep_operations::access::{Permission, create_token};
 use skep_proto::ControlError;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::ApiSetting;
@@ -105,7 +105,7 @@ impl Local {
         let expires = (self.backend.clock)().after(Duration::from_secs(request.ttl));
         let (token, warning) = match &request.namespace {
             Some(namespace) => account::create(&*control, namespace, &name, request.role, expires).await?,
-            None => (create_token(&*control, &name, request.role, Vec::new(), Some(expires)).await?, None),
+            None => (create_token(&*control, &name, Permission::Role(request.role), Some(expires)).await?, None),
         };
         self.open(&*control).await?;
         let cluster = control.state().cluster().ok_or(ControlError::NotInSwarm)?;

@@ -123,7 +123,14 @@ impl Api {
                 let token::Verified { account, claims, binding } = token::verify(&world, token, now)?;
                 let role =
                     if claims.aud.iter().any(|one| one == token::OF_VIEWER) { Role::Viewer } else { Role::Admin };
-                let user = Token { name: account.user(), role, created: now, expires: None, stacks: Vec::new() };
+                let user = Token {
+                    name: account.user(),
+                    role,
+                    created: now,
+                    expires: None,
+                    stacks: Vec::new(),
+                    is_developer: false,
+                };
                 let credential = match binding {
                     // The node renews the token of a pod, whose streams continue.
                     Binding::Task(task) => Credential::new(&self.backend, state, &[&access::setting_path()], None)

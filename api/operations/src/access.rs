@@ -25,6 +25,9 @@ use skep_proto::ControlError;
 const PREFIX: &str = "skt_";
 /// Makes the hash match no token for a release that would ignore the limit.
 const LIMITED: &str = "limited:";
+const DEVELOPER: &str = "developer:";
+/// Managers listen here while the cluster has a developer.
+pub const DEVELOPER_PORT: u16 = 7443;
 /// Longest name of a token.
 const NAME: usize = 63;
 /// How long a manager judges credentials by its own state without having confirmed it with the leader.
@@ -41,9 +44,32 @@ pub struct Token {
     /// If there are any, it deploys these, and its role does not count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stacks: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_developer: bool,
+}
+
+/// What a new token allows.
+pub enum Permission {
+    Role(Role),
+    /// It deploys these stacks.
+    Stacks(Vec<String>),
+    /// A person works on the stacks that match these patterns.
+    Developer(Vec<String>),
 }
 
 impl Token {
+    fn of(document: &Document, stored: TokenRecord) -> Self {
+        let TokenRecord { role, expires, stacks, is_developer, hash: _ } = stored;
+        Self {
+            name: document.name().to_owned(),
+            role,
+            created: document.meta.created_at,
+            expires,
+            stacks,
+            is_developer,
+        }
+    }
+
     /// The path of the document that it is valid with.
     pub fn path(&self) -> String {
         Kind::Token.path("", &self.name)
@@ -57,8 +83,7 @@ impl Token {
 pub async fn create_token(
     control: &dyn ControlPlane,
     name: &str,
-    role: Role,
-    stacks: Vec<String>,
+    permission: Permission,
     expires: Option<Timestamp>,
 ) -> Result<String, ControlError> {
     let is_fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -77,7 +102,12 @@ pub async fn create_token(
     }
     let secret: [u8; 32] = rand::rng().random();
     let token = format!("{PREFIX}{name}_{}", hex::encode(secret));
-    let stored = TokenRecord { hash: hash(&token, &stacks), role, expires, stacks };
+    let (role, stacks, is_developer) = match permission {
+        Permission::Role(role) => (role, Vec::new(), false),
+        Permission::Stacks(stacks) => (Role::Viewer, stacks, false),
+        Permission::Developer(patterns) => (Role::Viewer, patterns, true),
+    };
+    let stored = TokenRecord { hash: hash(&token, &stacks, is_developer), role, expires, stacks, is_developer };
     let document = Draft::create("", name, &stored).into_document(&mut rand::rng());
     control.put_document(document).await.map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a token {name} exists already")),
@@ -88,17 +118,7 @@ pub async fn create_token(
 
 /// The tokens, by name. One that cannot be read opens nothing, and is a finding.
 pub fn tokens(state: &View) -> Vec<Token> {
-    let read = |document: &Arc<Document>| {
-        let stored: TokenRecord = document.read().ok()?;
-        let name = document.name().to_owned();
-        Some(Token {
-            name,
-            role: stored.role,
-            created: document.meta.created_at,
-            expires: stored.expires,
-            stacks: stored.stacks,
-        })
-    };
+    let read = |document: &Arc<Document>| Some(Token::of(document, document.read().ok()?));
     state.documents(&Kind::Token.prefix()).iter().filter_map(read).collect()
 }
 
@@ -134,14 +154,18 @@ pub fn find_any_token(state: &View, text: &str, now: Timestamp) -> Option<Token>
     let document = state.document(&Kind::Token.path("", name))?;
     let stored: TokenRecord = document.read().ok()?;
     // Comparing hashes needs no constant time: timing reveals nothing about the token.
-    let is_valid = stored.hash == hash(text, &stored.stacks) && stored.expires.is_none_or(|expires| now < expires);
-    let created = document.meta.created_at;
-    let expires = stored.expires;
-    is_valid.then(|| Token { name: name.to_owned(), role: stored.role, created, expires, stacks: stored.stacks })
+    let is_valid = stored.hash == hash(text, &stored.stacks, stored.is_developer)
+        && stored.expires.is_none_or(|expires| now < expires);
+    is_valid.then(|| Token::of(&document, stored))
 }
 
-fn hash(text: &str, stacks: &[String]) -> String {
-    format!("{}{}", if stacks.is_empty() { "" } else { LIMITED }, hex::encode(Sha256::digest(text)))
+fn hash(text: &str, stacks: &[String], is_developer: bool) -> String {
+    let prefix = match stacks {
+        [] => "",
+        _ if is_developer => DEVELOPER,
+        _ => LIMITED,
+    };
+    format!("{prefix}{}", hex::encode(Sha256::digest(text)))
 }
 
 #[cfg(test)]
@@ -156,7 +180,8 @@ mod tests {
         let mut world = Sample::new(&["m1"]);
         let text = "skt_ci_abc";
         let stored = TokenRecord {
-            hash: hash(text, &[]),
+            hash: hash(text, &[], false),
+            is_developer: false,
             role: Role::Viewer,
             expires: Some(Timestamp(100)),
             stacks: Vec::new(),
@@ -174,7 +199,7 @@ mod tests {
     #[test]
     fn a_token_of_a_later_version_opens_nothing() {
         let mut world = Sample::new(&["m1"]);
-        let content = format!(r#"{{"format":2,"hash":"{}","role":"admin"}}"#, hash("skt_ci_abc", &[]));
+        let content = format!(r#"{{"format":2,"hash":"{}","role":"admin"}}"#, hash("skt_ci_abc", &[], false));
         let content = skep_proto::model::secret::SecretData(content.into());
         world
             .documents

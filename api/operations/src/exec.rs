@@ -4,6 +4,7 @@ use skep_backend::engine::{Attached, TerminalSize};
 use skep_control::RemoteError;
 use skep_control::remote::Terminal;
 use skep_proto::model::ContainerId;
+use skep_proto::model::document::records::ActivityKind;
 use skep_proto::model::engine::ExecConfig;
 
 use crate::Backend;
@@ -16,6 +17,7 @@ impl Backend {
     /// When the container does not run, or its node cannot be reached.
     pub async fn exec(&self, container: ContainerId, config: ExecConfig) -> Result<(String, Attached), RemoteError> {
         let reference = container.to_string();
+        self.record(ActivityKind::Console, &reference);
         if let Location::Node(node) = self.locate_container(&reference).await? {
             return self.remote.exec(node, container, config).await;
         }

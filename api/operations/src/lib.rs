@@ -5,6 +5,7 @@
 
 pub mod access;
 mod actions;
+mod activities;
 pub mod applied;
 pub mod container_names;
 pub mod documents;

@@ -4,7 +4,7 @@
 use axum::body::Body;
 use axum::extract::Path;
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use futures_util::StreamExt;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use skep_proto::model::follow::Retry;
 use skep_stack::follow::hook::{MAX_BYTES, Verifier};
 use skep_stack::follow::{self, FollowRequest, Followed, Following};
 use skep_stack::settings::{self, Settings, SettingsChange};
-use skep_stack::{Stacks, VariablesAnswer, VariablesRequest};
+use skep_stack::{StackLimit, Stacks, VariablesAnswer, VariablesRequest};
 
 use crate::state::App;
 
@@ -29,8 +29,10 @@ pub(super) fn routes() -> Router<App> {
 }
 
 /// `GET /skep/follows`: the followed stacks, each with its last commit and what became of it.
-async fn list(app: App) -> Result<Json<Vec<Following>>, ApiError> {
-    Ok(Json(follow::list(&*app.control()?.current_state().await?)))
+async fn list(app: App, limit: Option<Extension<StackLimit>>) -> Result<Json<Vec<Following>>, ApiError> {
+    let mut all = follow::list(&*app.control()?.current_state().await?);
+    all.retain(|one| limit.as_ref().is_none_or(|limit| limit.has(&one.stack)));
+    Ok(Json(all))
 }
 
 /// `POST /skep/follows/{stack}`: deploys each new commit of a repository (`skep stack follow`).
@@ -86,10 +88,11 @@ async fn change_settings(
 /// `POST /skep/follows/{stack}/variables`: changes the variables of any stack, and releases them (`skep env set`).
 async fn change_variables(
     app: App,
+    limit: Option<Extension<StackLimit>>,
     Path(stack): Path<String>,
     extract::Json(request): extract::Json<VariablesRequest>,
 ) -> Result<Json<VariablesAnswer>, ApiError> {
-    Ok(Json(Stacks::new(app.backend)?.change_variables(&stack, request).await?))
+    Ok(Json(Stacks::new(app.backend)?.within(limit.map(|limit| limit.0)).change_variables(&stack, request).await?))
 }
 
 /// `POST /skep/hooks/{stack}`: has the leader look at the repository now. Signed with the stack's secret.

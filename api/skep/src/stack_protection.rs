@@ -64,7 +64,10 @@ async fn show(app: App, Path(stack): Path<String>) -> Result<Json<Exposure>, Api
 }
 
 /// `POST /skep/protection/stacks/{name}/job`: has the leader make, restore or remove a recovery point.
-async fn begin(app: App, Path(stack): Path<String>, AnyJson(work): AnyJson<Work>) -> Result<Json<u64>, ApiError> {
+async fn begin(app: App, Path(stack): Path<String>, AnyJson(mut work): AnyJson<Work>) -> Result<Json<u64>, ApiError> {
+    if let Work::Restore(restore) = &mut work {
+        restore.author = app.backend.author.as_deref().map(str::to_owned);
+    }
     Ok(Json(protection::begin(app.control()?.protect()?.points(), &stack, work).await?))
 }
 

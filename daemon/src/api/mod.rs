@@ -4,6 +4,7 @@ mod activation;
 mod address;
 mod certificates;
 mod cluster_certificate;
+mod developers;
 pub mod tasks;
 mod timed;
 
@@ -19,6 +20,7 @@ use tokio::net::TcpListener;
 pub use address::{ApiAddress, TcpAddress};
 pub use certificates::Certificates;
 pub use cluster_certificate::{ClusterCertificate, is_host_name};
+pub use developers::serve_developers;
 use skep_control::Swarm;
 pub use timed::timed;
 

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
 use skep_io::tls::provider;
 
 use super::{FileError, identity, refused, roots};
@@ -21,6 +23,17 @@ pub struct ClientFiles {
 pub struct CertificateFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
+}
+
+/// A client without a certificate of its own that trusts these authorities. `None` if the PEM text has none.
+pub fn client_config_trusting(authorities: &str) -> Option<ClientConfig> {
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten());
+    if store.is_empty() {
+        return None;
+    }
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().ok()?;
+    Some(builder.with_root_certificates(store).with_no_client_auth())
 }
 
 /// # Errors

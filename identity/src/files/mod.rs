@@ -10,7 +10,7 @@ use rustls::RootCertStore;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-pub use client::{CertificateFiles, ClientFiles, client_config};
+pub use client::{CertificateFiles, ClientFiles, client_config, client_config_trusting};
 pub use server::{ServerFiles, server_config};
 
 /// Why files cannot be used for TLS.

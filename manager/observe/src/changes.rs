@@ -23,9 +23,9 @@ pub struct RecordedChange {
     pub at: Timestamp,
     /// Empty if the cluster made the change, as the autoscaler does.
     pub author: String,
-    /// `create`, `update` or `remove`.
+    /// `create`, `update`, `remove`, `restore`, `follow`, `unfollow`, `console` or `port-forward`.
     pub action: String,
-    /// `service`, `node`, `network`, `secret` or `config`.
+    /// `service`, `node`, `network`, `secret`, `config`, `stack`, `volume`, `container`, `token`, `webhook` or `cluster`.
     pub kind: String,
     pub name: String,
     /// The changed parts of a service: `environment`, `mounts`.

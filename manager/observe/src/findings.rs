@@ -124,7 +124,7 @@ fn about_node(code: Code, node: &NodeOverview) -> Finding {
 
 /// Failed tasks whose output explains a finding.
 pub fn tasks_to_read(overview: &Overview) -> Vec<&skep_proto::model::Task> {
-    overview.services.iter().filter_map(services::failed_to_read).collect()
+    overview.services.iter().filter_map(|service| services::failed_to_read(service, overview.now)).collect()
 }
 
 /// The cluster in one sentence.
@@ -143,7 +143,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let unwell = overview.nodes.iter().filter(|node| health::has_failed(overview, node)).count();
     let updating = overview.services.iter().filter(|service| service.is_updating()).count();
     let are = |n: usize| if n == 1 { "is" } else { "are" };
-    let has_leader = overview.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));
+    let has_leader = overview.has_leader();
     let needs = if failing == 1 { "needs" } else { "need" };
     let is_about_data = |f: &Finding| {
         matches!(f.object, Object::Volume(_) | Object::ManagerState)

@@ -85,6 +85,7 @@ fn of_event(overview: &Overview, event: &Event) -> Option<Entry> {
             (Subject::Cluster, format!("{} {name} ", event.kind.as_str()))
         }
         EventKind::Container | EventKind::Image | EventKind::Volume | EventKind::LocalNetwork => return None,
+        EventKind::Cluster | EventKind::Stack | EventKind::Token | EventKind::Webhook => return None,
     };
     let change = |text: &str, details: String| Entry {
         details,

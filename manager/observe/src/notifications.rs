@@ -18,6 +18,8 @@ use skep_core::stacks::Draft;
 use skep_core::view::View;
 use skep_proto::ControlError;
 
+use crate::overview::{Audience, Overview};
+
 /// A problem must last this long to be reported, and must be gone this long to be over: what comes and goes sends nothing.
 pub const SETTLED: Duration = Duration::from_secs(30);
 /// Findings in the text of one message.
@@ -34,7 +36,13 @@ const MIN_PERIOD: u64 = 10;
 /// # Errors
 /// For an address that is not one of HTTP, a name that is taken, and those of
 /// [`skep_control::Documents::put_document`].
-pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) -> Result<(), ControlError> {
+pub async fn add(
+    control: &dyn ControlPlane,
+    name: &str,
+    url: &str,
+    every: u64,
+    releases: bool,
+) -> Result<(), ControlError> {
     let is_address = ["https://", "http://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
     if !is_address || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
         return Err(ControlError::InvalidArgument(format!("{url:?} is not an address: write https://HOST/PATH")));
@@ -47,7 +55,10 @@ pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) 
             "regular messages are at least {MIN_PERIOD} s apart, not {every} s"
         )));
     }
-    let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every, undelivered: None };
+    // Earlier releases are no news.
+    let releases =
+        releases.then(|| finished(&Overview::after(None, &control.state(), &Default::default(), Audience::Viewers)));
+    let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every, undelivered: None, releases };
     let document = Draft::create("", name, &webhook).into_document(&mut rand::rng());
     control.put_document(document).await.map(drop).map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a webhook {name} exists already")),
@@ -133,6 +144,39 @@ pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Valu
     Some((message(&new, &over, open.len() + others), Webhook { open, ..webhook.clone() }))
 }
 
+/// The message about the releases that have finished since the webhook's last one, and what it knows then.
+pub fn next_releases(webhook: &Webhook, overview: &Overview) -> Option<(Value, Webhook)> {
+    let mut known = webhook.releases.clone()?;
+    let mut new = finished(overview);
+    new.retain(|stack, verdict| known.get(stack) != Some(verdict));
+    let mut lines = Vec::new();
+    let mut releases = Vec::new();
+    for (stack, verdict) in new.into_iter().take(LISTED) {
+        let (_, release) = overview.releases.get(&stack)?;
+        let state = release.state.word();
+        let author = release.author.as_ref().map(|author| format!(" by {author}")).unwrap_or_default();
+        lines.push(format!("Release {} of {stack}{author}: {state}", release.revision));
+        releases.push(json!({"stack": stack, "release": release.revision, "state": state, "author": release.author}));
+        known.insert(stack, verdict);
+    }
+    if lines.is_empty() {
+        return None;
+    }
+    known.retain(|stack, _| overview.releases.contains_key(stack));
+    let mut message = notice(&lines.join("\n"), webhook.open.len());
+    message["releases"] = releases.into();
+    Some((message, Webhook { releases: Some(known), ..webhook.clone() }))
+}
+
+/// For each stack whose last release has finished, a text that identifies that release and its verdict.
+fn finished(overview: &Overview) -> BTreeMap<String, String> {
+    let ended = overview.releases.iter().filter(|(_, (_, release))| !release.state.is_open());
+    let verdicts = ended.map(|(stack, (meta, release))| {
+        (stack.clone(), format!("{} {} {}", release.number, meta.created_at.0, release.state.word()))
+    });
+    verdicts.collect()
+}
+
 /// The body of a message. Slack and Mattermost show `text`, Discord `content`.
 fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Value {
     let headlines: Vec<_> = new.iter().map(|finding| finding.headline()).collect();
@@ -212,7 +256,8 @@ mod tests {
 
     /// The texts that a webhook gets, with findings every ten seconds.
     fn texts(seen: &[&[Finding]]) -> Vec<String> {
-        let mut webhook = Webhook { url: "https://x/".into(), open: BTreeMap::new(), every: 0, undelivered: None };
+        let mut webhook =
+            Webhook { url: "https://x/".into(), open: BTreeMap::new(), every: 0, undelivered: None, releases: None };
         let mut memory = Memory::default();
         let mut texts = Vec::new();
         for (i, findings) in seen.iter().enumerate() {
@@ -272,7 +317,8 @@ mod tests {
     #[test]
     fn a_message_has_codes_and_continues_what_a_release_without_them_has_reported() {
         let open = ["db", "old"].map(|name| (format!("finding-service-{name}"), format!("{name} has failed")));
-        let webhook = Webhook { url: "https://x/".into(), open: open.into(), every: 0, undelivered: None };
+        let webhook =
+            Webhook { url: "https://x/".into(), open: open.into(), every: 0, undelivered: None, releases: None };
         let mut memory = Memory::default();
         let found = [finding("db"), finding("web")];
         memory.see(&found, Timestamp(0));

@@ -56,7 +56,7 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
             if leader.is_some() && leader == backend.node() {
                 let mut overview = overview();
                 overview.routes = crate::observer::routes(&*control).await;
-                leading.report(&*control, &webhooks, &findings::find(&overview, &findings::Outputs::new()), now).await;
+                leading.report(&*control, &webhooks, &overview, now).await;
                 earlier = Some(overview);
             } else {
                 // What was seen before is outdated when this manager leads again.
@@ -75,14 +75,16 @@ struct Leading {
 }
 
 impl Leading {
-    async fn report(&mut self, control: &dyn ControlPlane, webhooks: &Webhooks, found: &[Finding], now: Timestamp) {
-        let settled = self.memory.see(found, now);
+    async fn report(&mut self, control: &dyn ControlPlane, webhooks: &Webhooks, overview: &Overview, now: Timestamp) {
+        let settled = self.memory.see(&findings::find(overview, &findings::Outputs::new()), now);
         let settled = &settled;
         let alive = &self.alive;
         // Side by side, so that one that hangs delays no other.
         let reports = webhooks.iter().map(|(document, webhook)| async move {
             // Sends first: a message that arrives twice is better than one that never does.
-            if let Some((message, reported)) = notifications::next(webhook, settled, 0) {
+            let next =
+                notifications::next(webhook, settled, 0).or_else(|| notifications::next_releases(webhook, overview));
+            if let Some((message, reported)) = next {
                 let next = match deliver(document, webhook, &message).await {
                     Ok(()) => Webhook { undelivered: None, ..reported },
                     Err(error) => {

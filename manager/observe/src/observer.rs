@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use skep_proto::model::Timestamp;
-use skep_proto::model::finding::Finding;
+use skep_proto::model::finding::{Finding, Object, Subject};
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::load::LoadPoint;
 
@@ -60,6 +60,30 @@ impl Snapshot {
             routes,
             events: Default::default(),
             history: Default::default(),
+        }
+    }
+
+    /// The part about these stacks, for somebody who may see no others. It has the nodes, because tasks refer to them.
+    #[must_use]
+    pub fn within(&self, has: impl Fn(&str) -> bool) -> Self {
+        let mut overview = self.overview.clone();
+        overview.services.retain(|service| has(service.stack()));
+        overview.follows.retain(|followed| has(&followed.stack));
+        let is_own = |name: &str| overview.service(name).is_some();
+        let concerns = |finding: &&Finding| match (&finding.subject, &finding.object) {
+            (Subject::Service(name), _) => is_own(name),
+            (_, Object::Stack(name)) => has(name),
+            _ => false,
+        };
+        Self {
+            revision: self.revision,
+            made_at: self.made_at,
+            findings: self.findings.iter().filter(concerns).cloned().collect(),
+            loads: Arc::clone(&self.loads),
+            routes: self.routes.iter().filter(|route| is_own(&route.service)).cloned().collect(),
+            events: self.events.clone(),
+            history: OnceLock::new(),
+            overview,
         }
     }
 

@@ -422,6 +422,11 @@ impl Overview {
         self.services.iter().find(|service| service.name() == name)
     }
 
+    /// Without one, the overview shows the last state that this manager has received.
+    pub fn has_leader(&self) -> bool {
+        self.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader))
+    }
+
     pub fn services_of(&self, stack: &str) -> impl Iterator<Item = &ServiceOverview> {
         let is_before = |one: &ServiceOverview| (one.stack().is_empty(), one.stack()) < (stack.is_empty(), stack);
         self.services[self.services.partition_point(is_before)..].iter().take_while(move |one| one.stack() == stack)

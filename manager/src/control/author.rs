@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use skep_proto::model::document::Kind as DocumentKind;
 use skep_wire::convert;
 
 use crate::store::{Change, Group, Kind, Object, Outcome, Propose, ProposeError, State, Store, Table};
@@ -62,6 +63,12 @@ fn present(state: &State, kind: Kind, id: u128) -> Option<(u64, bytes::Bytes)> {
         Kind::Node => of(state.nodes(), id),
         Kind::Secret => of(state.secrets(), id),
         Kind::Config => of(state.configs(), id),
-        Kind::Cluster | Kind::Service | Kind::Network | Kind::Document | Kind::ClusterVolume => None,
+        Kind::Document => match DocumentKind::of(state.documents().by_raw_id(id)?)? {
+            DocumentKind::Token | DocumentKind::Webhook | DocumentKind::Follow | DocumentKind::SessionKey => {
+                of(state.documents(), id)
+            }
+            _ => None,
+        },
+        Kind::Cluster | Kind::Service | Kind::Network | Kind::ClusterVolume => None,
     }
 }

@@ -12,6 +12,7 @@ use skep_proto::model::{Availability, Network, Node, NodeRole, NodeState, Servic
 use tokio_util::sync::CancellationToken;
 
 use super::changed_parts::changed_parts;
+use super::recorded;
 use crate::store::{Changes, Kind, Object, State, Store, Table};
 
 pub async fn record(store: Arc<Store>, log: Arc<EventLog>, counters: Arc<TaskCounters>, stop: CancellationToken) {
@@ -23,6 +24,7 @@ pub async fn record(store: Arc<Store>, log: Arc<EventLog>, counters: Arc<TaskCou
         };
         let Some((state, changes)) = next else { return };
         between(&seen, &state, &changes).into_iter().for_each(|event| log.publish(event));
+        recorded_between(&seen, &state, &changes).iter().for_each(|event| log.record(event));
         count_tasks(&seen, &state, &changes, &counters);
         seen = state;
     }
@@ -43,6 +45,28 @@ fn between(old: &State, new: &State, changes: &Changes) -> Vec<Event> {
         Some(Event { author: author.map(|author| (*author).clone()).unwrap_or_default(), ..event })
     };
     touched.into_iter().filter_map(event).collect()
+}
+
+/// The changes of documents and of the cluster's settings between two versions.
+fn recorded_between(old: &State, new: &State, changes: &Changes) -> Vec<Event> {
+    let Changes::Some(changes) = changes else { return Vec::new() };
+    let authors = changes.iter().flat_map(|touched| &touched.authors);
+    let authors: BTreeMap<u128, &str> = authors.map(|author| (author.id, author.name.as_str())).collect();
+    let objects = changes.iter().flat_map(|touched| &touched.objects);
+    let touched: BTreeSet<(Kind, u128)> = objects.map(|object| (object.kind, object.id)).collect();
+    let mut events = Vec::new();
+    for (kind, id) in touched {
+        let author = authors.get(&id).copied().unwrap_or_default();
+        if kind == Kind::Document {
+            let [before, after] = [old, new].map(|state| state.documents().by_raw_id(id).map(|document| &**document));
+            events.extend(recorded::of_document(before, after, author, new.now()));
+        } else if kind == Kind::Cluster
+            && let Some((before, after)) = old.cluster().zip(new.cluster())
+        {
+            events.extend(recorded::of_cluster(before, after, author, new.now()));
+        }
+    }
+    events
 }
 
 /// Counts the tasks of services that have failed or started between two versions.

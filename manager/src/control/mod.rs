@@ -24,6 +24,7 @@ mod points;
 mod protection;
 mod reachability;
 mod readings;
+mod recorded;
 mod routes;
 mod secrets;
 mod services;

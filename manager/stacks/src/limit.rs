@@ -4,6 +4,7 @@
 //!
 //! Specs are taken apart without `..`, so that a new field needs a decision here.
 
+mod developer;
 #[cfg(test)]
 mod neighbours;
 mod rights;
@@ -16,6 +17,7 @@ use skep_core::apply::{ApplyChange, Object};
 use skep_core::ownership::{Claim, Copies, Owners};
 use skep_core::view::View;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
+use skep_operations::access::Token;
 use skep_proto::labels::CONTAINER_NAME_LABEL;
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::protection::is_name;
@@ -37,11 +39,13 @@ const LOG_SIZES: [&str; 3] = ["max-size", "max-file", "compress"];
 
 const SLOT: &str = "{{.Task.Slot}}";
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StackLimit {
     pub stacks: Arc<[String]>,
     /// `None` for a token, which can be given no rights.
     approved: Option<Rights>,
+    /// Its stacks may be patterns.
+    is_developer: bool,
 }
 
 /// Says what is forbidden.
@@ -52,8 +56,17 @@ fn unless(is_allowed: bool, what: impl FnOnce() -> String) -> Verdict {
 }
 
 impl StackLimit {
+    /// The limit of a token that has stacks.
+    pub fn of(token: &Token, state: &View) -> Self {
+        if token.is_developer {
+            Self::of_developer(&token.stacks, state)
+        } else {
+            Self::of_token(token.stacks.clone()).with_previews(state)
+        }
+    }
+
     pub fn of_token(stacks: impl Into<Arc<[String]>>) -> Self {
-        Self { stacks: stacks.into(), approved: None }
+        Self { stacks: stacks.into(), approved: None, is_developer: false }
     }
 
     /// Adds the previews that the patterns among its stacks stand for now. A pattern itself is the name of no stack.
@@ -73,7 +86,7 @@ impl StackLimit {
     /// It has no rights while the stack's document cannot be read.
     pub fn of_repository(stack: &str, state: &View) -> Self {
         let approved = state.stack(stack).map(|stored| stored.rights).unwrap_or_default();
-        Self { stacks: [stack.to_owned()].into(), approved: Some(approved) }
+        Self { stacks: [stack.to_owned()].into(), approved: Some(approved), is_developer: false }
     }
 
     pub fn allows(&self, right: &Right) -> bool {
@@ -81,7 +94,8 @@ impl StackLimit {
     }
 
     pub fn has(&self, stack: &str) -> bool {
-        self.stacks.iter().any(|own| own == stack)
+        let matches = |own: &String| self.is_developer && skep_proto::text::matches(own.as_bytes(), stack.as_bytes());
+        self.stacks.iter().any(|own| own == stack || matches(own))
     }
 
     /// Whether an object with these labels is in one of the stacks.
@@ -96,17 +110,17 @@ impl StackLimit {
         if self.allows(&Right::new(Kind::Image, repository)) {
             return true;
         }
-        let owns = |stack: &String| {
-            repository != stack && Scope::new(self, stack, state).is_prefixed(&format!("{repository}-"), &['-', '_'])
-        };
+        // A preview builds only `STACK-SERVICE`, so its bare name may be an image of a preview with a shorter name.
+        let start =
+            if previews::project_of(repository).is_some() { repository.to_owned() } else { format!("{repository}-") };
+        let owns = |stack: &str| self.has(stack) && Scope::new(self, stack, state).is_prefixed(&start, &['-', '_']);
+        let mut stacks = repository.match_indices(['-', '_']).map(|(at, _)| &repository[..at]);
         let services = state.services();
         let wanted = full_image(without_digest(name));
         let others = services.iter().filter(|service| !self.covers(&service.spec.annotations.labels));
         let specs = others.flat_map(|one| one.previous.iter().map(|previous| &previous.spec).chain([&one.spec]));
         let mut images = specs.flat_map(|spec| spec.task.images());
-        !name.contains('/')
-            && self.stacks.iter().any(owns)
-            && !images.any(|image| full_image(without_digest(image)) == wanted)
+        !name.contains('/') && stacks.any(owns) && !images.any(|image| full_image(without_digest(image)) == wanted)
     }
 
     pub(crate) fn check_stack(&self, stack: &str) -> Result<(), StackError> {

@@ -135,6 +135,7 @@ fn ended(mut stack: Stack) -> Stack {
     stack.rights.clear();
     if stack.storage.entries.iter().all(|entry| entry.kind == StorageKind::Copy) {
         stack.variables.clear();
+        stack.environment = Default::default();
     }
     stack
 }

@@ -162,10 +162,19 @@ impl Stacks {
         crate::settings::values(&*self.documents.current_state().await?, stack)
     }
 
+    /// The same with another author of its releases.
+    pub(crate) fn by(&self, author: Option<&str>) -> Self {
+        let backend = self.backend.clone().map(|backend| Backend { author: author.map(Into::into), ..backend });
+        Self { backend, ..self.clone() }
+    }
+
     /// For a request whose user has named an environment. An ordinary stack may have the name that it would get.
     pub async fn check_environment(&self, stack: &str) -> Result<(), StackError> {
         let revisions = self.revisions(stack).await?;
-        if revisions.last().is_some_and(|last| last.wanted.environment().is_none()) {
+        let state = self.documents.state();
+        let has_services = state.services().iter().any(|service| service.spec.annotations.is_of(stack));
+        let is_environment = skep_core::apply::production_of(&state, stack, revisions.last())?.is_some();
+        if (has_services || !revisions.is_empty()) && !is_environment {
             let text = format!("the stack {stack} is no environment: give the stack's name, and omit -e");
             return Err(StackError::Invalid(text));
         }

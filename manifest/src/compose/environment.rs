@@ -1,9 +1,9 @@
 //! Keeps an environment apart from production, whose files it shares.
 //!
-//! What those files say without any variables is production's: its hosts, ports, paths and names, and its files of
-//! values. What the environment's own file or its variables say instead is its own, and stays.
+//! What those files say without any variables is production's: its hosts, ports, paths and names. What the
+//! environment's own file or its variables say instead stays, and the manager compares it with what production has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 
@@ -11,13 +11,14 @@ use skep_proto::labels::{CONTAINER_NAME_LABEL, ROUTE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::mount_source::is_system_path;
 use skep_proto::model::route::{ServiceRoutes, Tls, read_host};
+use skep_proto::model::stack::environment::Resource;
 use skep_proto::model::stack::storage::slug;
 use skep_proto::model::stack::wanted::sources::Environment;
 use skep_proto::model::{Labels, ServiceSpec};
 
 use super::addresses;
 use super::load::is_equal;
-use super::paths::{fields, items};
+use super::paths::fields;
 use crate::problem::Problems;
 use crate::reader::Scope;
 use crate::stack::StackService;
@@ -26,8 +27,8 @@ use crate::yaml::{Entry, Node, Value};
 /// The labels by which a proxy that watches all containers would send production's requests to these.
 const OF_PROXIES: [&str; 2] = ["traefik.", "caddy"];
 
-/// Gives the tree the environment's own files of variables and secrets, and its own volumes and networks.
-pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, problems: &mut Problems) -> Rc<Node> {
+/// Gives the tree the environment's own volumes, networks, secrets and configs.
+pub fn own_objects(tree: &Rc<Node>, production: &Node, environment: &Environment, problems: &mut Problems) -> Rc<Node> {
     fields(tree, |section| {
         let shared = production.get(&section.key)?;
         let own = |entry: &Entry| {
@@ -36,7 +37,6 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
             let is_shared =
                 |key: &str| own.get(key).zip(shared.get(key)).is_some_and(|(own, other)| is_equal(own, other));
             let fixed: &[&str] = match &*section.key {
-                "services" => return Some(own_mounted_dotenv(&own_env_files(own, shared, environment), environment)),
                 "volumes" => &["name", "external", "driver", "driver_opts"],
                 "networks" => &["name", "external"],
                 "secrets" | "configs" if own.get("external").is_none() => &["name"],
@@ -62,54 +62,36 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
                 let name = &environment.name;
                 problems.warn(entry.location, format!("{name} has its own {key}, and not that of production"));
             }
-            let is_secret_file = |field: &Entry| section.key == "secrets" && field.key == "file" && is_shared("file");
-            Some(fields(&without(own, &fixed), |field| {
-                is_secret_file(field).then(|| own_file(&field.value, environment))
-            }))
+            Some(without(own, &fixed))
         };
         Some(fields(&section.value, own))
     })
 }
 
-fn own_env_files(service: &Rc<Node>, shared: &Node, environment: &Environment) -> Rc<Node> {
-    let path_of = |item: &Rc<Node>| item.get("path").unwrap_or(item).as_text().map(str::to_owned);
-    let paths: Vec<_> = shared
-        .get("env_file")
-        .into_iter()
-        .flat_map(|files| match &files.value {
-            Value::Sequence(list) => list.iter().map(path_of).collect(),
-            Value::Scalar { .. } | Value::Mapping(_) => vec![path_of(files)],
-        })
-        .collect();
-    let own = |item: &Rc<Node>| match &item.value {
-        _ if !paths.contains(&path_of(item)) => item.clone(),
-        Value::Mapping(_) => fields(item, |field| (field.key == "path").then(|| own_file(&field.value, environment))),
-        Value::Scalar { .. } | Value::Sequence(_) => own_file(item, environment),
-    };
-    fields(service, |field| match (&*field.key, &field.value.value) {
-        ("env_file", Value::Sequence(_)) => Some(items(&field.value, own)),
-        ("env_file", _) => Some(own(&field.value)),
-        _ => None,
-    })
+/// The keys and values of a document as they are written.
+pub fn add_texts(node: &Node, texts: &mut Vec<String>) {
+    match &node.value {
+        Value::Scalar { text, .. } => texts.push(text.clone()),
+        Value::Sequence(list) => list.iter().for_each(|item| add_texts(item, texts)),
+        Value::Mapping(entries) => {
+            for entry in entries {
+                texts.push(entry.key.clone());
+                add_texts(&entry.value, texts);
+            }
+        }
+    }
 }
 
-/// A program may read `.env` itself.
-fn own_mounted_dotenv(service: &Rc<Node>, environment: &Environment) -> Rc<Node> {
-    let own = |node: &Rc<Node>| {
-        let text = node.as_text()?;
-        let (source, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
-        let text = source.ends_with("/.env").then(|| environment.file(source) + rest)?;
-        Some(Rc::new(Node::new(node.location, Value::Scalar { text, quoted: true }, node.tag)))
+/// The names of the services' resources that the environment's own file writes out. `texts` are those of that file.
+pub fn chosen(services: &[StackService], texts: &[String]) -> BTreeSet<String> {
+    let is_in_name = |character: char| character.is_alphanumeric() || "_.-".contains(character);
+    let names = |text: &String, name: &str| {
+        text.match_indices(name)
+            .any(|(at, _)| !text[..at].ends_with(is_in_name) && !text[at + name.len()..].starts_with(is_in_name))
     };
-    let mount = |item: &Rc<Node>| {
-        own(item).unwrap_or_else(|| fields(item, |field| if field.key == "source" { own(&field.value) } else { None }))
-    };
-    fields(service, |field| (field.key == "volumes").then(|| items(&field.value, mount)))
-}
-
-fn own_file(path: &Rc<Node>, environment: &Environment) -> Rc<Node> {
-    let Some(text) = path.as_text().map(|text| environment.file(text)) else { return path.clone() };
-    Rc::new(Node::new(path.location, Value::Scalar { text, quoted: true }, path.tag))
+    let resources = services.iter().flat_map(|service| Resource::of_service(&service.spec));
+    let all = resources.map(|resource| resource.name);
+    all.filter(|name| texts.iter().any(|text| names(text, name))).collect()
 }
 
 fn without(node: &Rc<Node>, keys: &[&str]) -> Rc<Node> {

@@ -1,7 +1,7 @@
 //! Loads Compose files into one tree: interpolates variables, follows `include` and `extends`, makes paths absolute,
 //! merges the files, and removes services without an active profile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use super::interpolate::{Interpolation, Variables};
 use super::merge::{merge, merge_services, without_resets};
 use super::paths::{self, Base};
 use super::variables::EnvFile;
-use super::{Project, addresses, environment};
+use super::{Project, addresses, environment, production_files};
 use crate::decode::{entries, items, text as one_text, texts, unknown_key};
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{Disk, Document, MOST_FILES, Options};
@@ -81,14 +81,45 @@ fn load_with(
     let mut paths = options.environment.clone();
     paths.retain(|name, _| ["HOME", "PWD"].contains(&name.as_str()));
     paths.insert("COMPOSE_PROFILES".to_owned(), "*".to_owned());
+    let mut production_files = files_of_production(shared, &project, &paths, options, disk);
     let all_profiles = Options { profiles: Vec::new(), domain: String::new(), ..options.clone() };
     let defaults = Loader::new(&all_profiles, disk, &mut Problems::new()).project(project.clone(), shared, paths);
     variables.insert(ENVIRONMENT.to_owned(), environment.name.clone());
     let mut loaded = Loader::new(options, disk, problems).project(environment.stack(&project), &documents, variables);
     if let Some((tree, defaults)) = loaded.tree.as_mut().zip(defaults.tree.as_ref()) {
-        *tree = environment::own_files(tree, defaults, environment, problems);
+        production_files.extend(production_files::named_by(defaults));
+        production_files.retain(|path| !path.trim_suffix(".age").ends_with(&environment.file("")));
+        *tree = production_files::replace(tree, &production_files, environment);
+        *tree = environment::own_objects(tree, defaults, environment, problems);
     }
-    Project { production: project, name_location, defaults: Some(Box::new(defaults)), ..loaded }
+    let mut own_texts = Vec::new();
+    for document in &documents[shared.len()..] {
+        environment::add_texts(&document.node, &mut own_texts);
+    }
+    let defaults = Some(Box::new(defaults));
+    Project { production: project, name_location, defaults, production_files, own_texts, ..loaded }
+}
+
+/// The files from which production reads values here, with the paths that its own `.env` gives them. Of the caller's
+/// variables it gets only `shell`, because the others are meant for the environment.
+fn files_of_production(
+    documents: &[Document],
+    project: &str,
+    shell: &Variables,
+    options: &Options,
+    disk: &dyn Disk,
+) -> BTreeSet<String> {
+    let mut files = options.production_files.clone();
+    let options = Options { directory: options.directory.clone(), environment: shell.clone(), ..Options::default() };
+    let mut problems = Problems::new();
+    let mut loader = Loader::new(&options, disk, &mut problems);
+    let variables = loader.project_variables(None);
+    if let Some(tree) = loader.project(project.to_owned(), documents, variables).tree {
+        files.extend(production_files::named_by(&tree));
+    }
+    let of_variables = problems.kept().into_iter().filter(|(_, (_, need))| *need == Need::UsedVariables);
+    files.extend(of_variables.map(|(path, _)| path.clone()));
+    files
 }
 
 /// The variable with the name of an environment other than production.

@@ -17,6 +17,7 @@ mod merge;
 mod names;
 mod network;
 mod paths;
+mod production_files;
 mod protect;
 mod scalar;
 mod service;
@@ -46,6 +47,10 @@ pub struct Project {
     pub production: String,
     /// For another environment: the files that it shares with production, read without any variables.
     defaults: Option<Box<Project>>,
+    /// For another environment: the paths of the files with production's values.
+    pub production_files: BTreeSet<String>,
+    /// For another environment: the keys and values of its own file.
+    own_texts: Vec<String>,
     /// Where the files give the name.
     pub name_location: Option<SourceLocation>,
     /// A file or an extended service is missing, which is among the problems. Interpreting the rest would add false
@@ -96,8 +101,15 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
         environment::separate(&mut services, &production.services, scope, problems);
     }
     let volumes = network::declared(names.volumes, &services);
-    let checkout = (!scope.options.is_swarm)
+    let mut checkout = (!scope.options.is_swarm)
         .then(|| checkout::read(top.services, &mut services, &volumes, scope.options, problems));
+    if let Some(checkout) = &mut checkout
+        && project.defaults.is_some()
+    {
+        checkout.production = Some(project.production.clone());
+        checkout.production_files.clone_from(&project.production_files);
+        checkout.chosen = environment::chosen(&services, &project.own_texts);
+    }
     service::check_dependencies(&mut services, problems);
     if !scope.options.is_swarm {
         service::update_defaults::add(&mut services);

@@ -60,6 +60,11 @@ pub enum EventKind {
     Service,
     Secret,
     Config,
+    // Docker has no events of these, so they are only [recorded](EventLog::record).
+    Cluster,
+    Stack,
+    Token,
+    Webhook,
 }
 
 impl Event {
@@ -88,6 +93,10 @@ impl EventKind {
             Self::Service => "service",
             Self::Secret => "secret",
             Self::Config => "config",
+            Self::Cluster => "cluster",
+            Self::Stack => "stack",
+            Self::Token => "token",
+            Self::Webhook => "webhook",
         }
     }
 
@@ -95,7 +104,15 @@ impl EventKind {
     pub fn scope(self) -> &'static str {
         match self {
             Self::Container | Self::Image | Self::Volume | Self::LocalNetwork => "local",
-            Self::Network | Self::Node | Self::Service | Self::Secret | Self::Config => "swarm",
+            Self::Network
+            | Self::Node
+            | Self::Service
+            | Self::Secret
+            | Self::Config
+            | Self::Cluster
+            | Self::Stack
+            | Self::Token
+            | Self::Webhook => "swarm",
         }
     }
 }
@@ -168,6 +185,14 @@ impl EventLog {
         past.push(event.at, &line);
         // Without subscribers `send` fails, which is fine.
         let _ = self.live.send(event);
+    }
+
+    /// Adds a change to those of the last 90 days, and to no feed.
+    pub fn record(&self, event: &Event) {
+        if let Some(changes) = &self.changes {
+            // A full disk is a finding.
+            let _ = changes.add(event, &event.to_line());
+        }
     }
 
     pub fn feed(&self) -> EventFeed {

@@ -41,6 +41,35 @@ pub struct Follow {
     pub released: Option<Deployment>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry: Option<Retry>,
+    /// The last status that was sent to the repository.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reported: Option<CommitStatus>,
+    /// Why the last attempt to send one has failed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub status_problem: Option<String>,
+}
+
+/// The kind of server whose API takes the statuses of commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Forge {
+    GitHub,
+    GitLab,
+    Gitea,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CommitStatus {
+    pub commit: String,
+    pub state: CommitState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CommitState {
+    Pending,
+    Success,
+    Failure,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +97,9 @@ pub struct Source {
     /// The stack is `PROJECT-ENVIRONMENT`; empty for production. Stored since cluster version 17.
     #[serde(default, skip_serializing_if = "is_default")]
     pub environment: String,
+    /// Commits get a status there, with `password` as the token.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub forge: Option<Forge>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,6 +19,7 @@ mod sent_files;
 mod shell;
 mod show;
 mod target;
+mod teams;
 mod weeks;
 
 // For the features of its libraries: see Cargo.toml.
@@ -52,10 +53,16 @@ struct Flags {
     /// Play generated weeks instead, and print a short scenario for each kind of fault
     #[arg(long, value_name = "FIRST-LAST", value_parser = seeds, conflicts_with_all = ["paths", "record"])]
     weeks: Option<RangeInclusive<u64>>,
+    /// The same for generated teams, which apply one project in several environments
+    #[arg(long, value_name = "FIRST-LAST", value_parser = seeds, conflicts_with_all = ["paths", "record", "weeks"])]
+    teams: Option<RangeInclusive<u64>>,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Flags { paths, record, weeks } = Flags::parse();
+    let Flags { paths, record, weeks, teams } = Flags::parse();
+    if let Some(seeds) = teams {
+        return Ok(if teams::run(seeds)? { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
     if let Some(seeds) = weeks {
         return Ok(if weeks::run(seeds)? { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }

@@ -18,7 +18,7 @@ use skep_proto::ControlError;
 use skep_proto::model::document::Stored;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::wanted::sources::Environment;
-use skep_proto::model::{Availability, ServiceMode};
+use skep_proto::model::{Availability, NetworkSpec, ServiceMode};
 use skep_stack::Stacks;
 use tokio::task::JoinSet;
 
@@ -260,6 +260,11 @@ impl Shell {
     async fn change_by_hand(&self, words: &[&str]) -> anyhow::Result<Result<(), ControlError>> {
         Ok(match *words {
             ["docker", "stop", service] => Ok(self.end(service, 143, Cause::Stopped)?),
+            ["docker", "network", "create", name] => {
+                let mut spec = NetworkSpec::default();
+                spec.annotations.name = name.into();
+                self.cluster.change(|world| world.execute(Write::CreateNetwork(spec).into()))
+            }
             ["skep", "service", "scale", scale] => {
                 let (service, replicas) = scale.split_once('=').context("write SERVICE=REPLICAS")?;
                 let mode = ServiceMode::Replicated { replicas: replicas.parse()? };

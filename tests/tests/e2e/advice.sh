@@ -89,7 +89,7 @@ skep stack unfollow blog
 says manager-1.example skep dashboard --url https://manager-1.example:7443 --role viewer --valid 7d
 skep token create ci --stack shop --valid 90d
 refused 127.0.0.1:1 skep registry login 127.0.0.1:1 -u ci --password-stdin <<<secret
-refused 'test message' skep notify add http://127.0.0.1:1/ping --name alive --every 5m
+refused 'test message' skep notify add http://127.0.0.1:1/ping --name alive --every 5m --releases
 skep config create note compose.yaml
 skep config rm note
 skep image prune --all --force

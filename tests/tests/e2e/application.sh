@@ -71,10 +71,6 @@ refused 'is no environment' skep down -e other
 says 'another stack has it too' skep down shop-other --volumes --yes
 
 skep env generate -e staging PASSWORD
-echo 'services: {web: {build: {dockerfile_inline: "FROM busybox:test\nCOPY . /app"}, volumes: [".:/src:ro"]}}' >whole.yaml
-refused 'to .skepignore' skep apply -e staging -f whole.yaml
-echo .env >.skepignore
-refused 'to .dockerignore' skep apply -e staging -f whole.yaml
 echo KEY=own-key >staging.env
 skep env import -e staging staging.env
 skep env export >saved.env

@@ -171,7 +171,7 @@ fn a_stack_shows_its_past_and_is_rolled_back(lab: &Lab, browser: &Visitor) {
         Ok(())
     });
     let found = browser.page("/stacks/blog?hours=1&q=FIRST").unwrap();
-    assert!(found.contains(">first release<") && !found.contains(">second release<"), "{found}");
+    assert!(found.contains("<mark>first</mark> release<") && !found.contains(">second release<"), "{found}");
     assert!(browser.get("/stacks/none").unwrap().0.starts_with("HTTP/1.0 404"));
 
     std::fs::write(&file, "services: {web: {image: skep/whoami}}").unwrap();
@@ -275,7 +275,7 @@ const LIVE_AND_LOADED: &str = "(async () => {
   box.innerHTML = policy.createHTML(await (await fetch(withProof(location.href))).text())
   const texts = [document.querySelector('main'), box.content.querySelector('main')].map(main => {
     const copy = main.cloneNode(true)
-    copy.querySelectorAll('time, .log, .spark, .bar').forEach(element => element.remove())
+    copy.querySelectorAll('time, .log, .spark, .bar, #past, nav[aria-label=Time], #logs .command').forEach(element => element.remove())
     return copy.innerHTML
   })
   return texts
@@ -286,13 +286,7 @@ fn a_browser_runs_the_scripts(lab: &Lab) {
     let Some(mut chromium) = Chromium::start().unwrap() else {
         return left_out("chromium");
     };
-    let visitor = Visitor::new(lab, "m1", "alice").unwrap();
-    let base = format!("http://127.0.0.1:{}", visitor.port);
-    chromium.open(&format!("{base}{}", visitor.link)).unwrap();
-    eventually("the browser is signed in", || {
-        ensure!(chromium.evaluate("document.querySelector('#health') !== null")? == true, "it is not");
-        Ok(())
-    });
+    let (_visitor, base) = sign_in_with(&mut chromium, lab);
     // An address that is typed has no proof of the session: the page that refuses it adds one.
     chromium.open(&format!("{base}/nodes")).unwrap();
     eventually("the session is resumed", || {
@@ -324,4 +318,57 @@ fn a_browser_runs_the_scripts(lab: &Lab) {
         });
     }
     assert!(chromium.complaints.is_empty(), "{:#?}", chromium.complaints);
+}
+
+/// Returns the visitor, which serves the dashboard, and its address.
+fn sign_in_with(chromium: &mut Chromium, lab: &Lab) -> (Visitor, String) {
+    let visitor = Visitor::new(lab, "m1", "alice").unwrap();
+    let base = format!("http://127.0.0.1:{}", visitor.port);
+    chromium.open(&format!("{base}{}", visitor.link)).unwrap();
+    eventually("the browser is signed in", || {
+        ensure!(chromium.evaluate("document.querySelector('#health') !== null")? == true, "it is not");
+        Ok(())
+    });
+    (visitor, base)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_open_page_equals_a_fresh_load_or_says_why_not() {
+    let Some(mut chromium) = Chromium::start().unwrap() else {
+        return left_out("chromium");
+    };
+    let lab = Lab::up(2, 0, &[]);
+    let folder = skep_tests::shared_folder();
+    let file = folder.path().join("compose.yml");
+    let (_visitor, base) = sign_in_with(&mut chromium, &lab);
+    let proof = chromium.evaluate("localStorage.getItem('proof')").unwrap();
+    let url = |path: &str| format!("{base}{path}?_={}", proof.as_str().unwrap());
+    let shows = |chromium: &mut Chromium, text: &str| {
+        eventually(text, || {
+            let shown = chromium.evaluate("document.body.innerText")?;
+            ensure!(shown.to_string().contains(text), "{shown}");
+            Ok(())
+        });
+    };
+    let pages = ["/services", "/", "/networks", "/routes", "/events", "/stacks/shop"];
+    // Each apply replaces the stack's only service by another one. The first page is opened on an empty cluster.
+    for (number, path) in pages.into_iter().enumerate() {
+        chromium.open(&url(path)).unwrap();
+        let service = format!("web{number}: {{image: skep/whoami, x-route: 'http://web{number}.test'}}");
+        std::fs::write(&file, format!("services: {{{service}}}")).unwrap();
+        lab.skep("m1", &format!("apply --wait=ready --prune --stack shop -f {}", file.display())).unwrap();
+        eventually(&format!("{path} is what a fresh load has"), || {
+            let texts = chromium.evaluate(LIVE_AND_LOADED)?;
+            ensure!(texts[0] == texts[1], "{}\n{}", texts[0], texts[1]);
+            ensure!(texts[0].to_string().contains(&format!("web{number}")), "{}", texts[0]);
+            Ok(())
+        });
+    }
+    chromium.open(&url("/nodes")).unwrap();
+    lab.lab("kill m2").unwrap();
+    shows(&mut chromium, "not known without a leader");
+    lab.lab("start m2").unwrap();
+    eventually("the sessions end", || lab.skep("m1", "dashboard --end-sessions").map(drop));
+    shows(&mut chromium, "Your session has ended");
 }

@@ -100,6 +100,7 @@ mod sidecars;
 mod storage;
 mod stored_clusters;
 mod streams;
+mod team;
 mod tokens;
 mod updates;
 mod volume_backups;

@@ -39,12 +39,15 @@ skep env set KEY=of-production
 echo "$GIT_TOKEN" | skep stack follow shop "$URL" --password-stdin --ca-file "$GIT_CA" --branch main --interval 5s --admin
 skep env set -e staging KEY=of-staging
 git branch feature/staging
-echo "$GIT_TOKEN" | skep stack follow shop "$URL" -e staging --branch feature/staging --password-stdin --ca-file "$GIT_CA"
+echo "$GIT_TOKEN" | skep stack follow shop "$URL" -e staging --branch feature/staging --password-stdin --ca-file "$GIT_CA" --status gitea
+# This server has no API for statuses.
+soon says '^Unreported: ' skep stack following shop-staging
 echo order-1 | skep exec --environment staging db sh -c 'cat >/data/orders'
 echo picture | skep exec --environment staging web sh -c 'cat >/www/uploads/a'
 refused 'belong to shop' skep preview set --stack shop-staging --max 1
 refused 'no stack shop-none' skep preview set --from none
-says 'copy of its data' skep preview set --branches 'feature/*' --from staging --data --max 2 --idle 5s --memory 256m --age 1d
+says 'sign in as `preview` with the password' skep preview set --from staging --data
+says 'copy of its data' skep preview set --no-password --branches 'feature/*' --from staging --data --max 2 --idle 5s --memory 256m --age 1d
 
 visit shop.test 'cgi-bin/report?token=1'
 git branch other

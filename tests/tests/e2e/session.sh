@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the scripts of advice.rs, application.rs and previews.rs begin with. They end with `exit $status`.
+# What the scripts of advice.rs, application.rs, previews.rs and team.rs begin with. They end with `exit $status`.
 exec >&2
 # Each command runs, also after another has failed.
 trap 'echo "FAILED in line $LINENO: $(sed -n "${LINENO}p" "$script")"; status=1' ERR

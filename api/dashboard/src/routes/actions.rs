@@ -62,7 +62,7 @@ pub async fn perform(
     }
     let result = result.map(|()| undo(&action, &before.overview)).map_err(|error| error.to_string());
     let is_removed = result.is_ok() && matches!(action, Action::Remove { .. });
-    app.keep_note(&session, Note { command, result });
+    app.keep_note(&session, Note { command, result, remark: None });
     let target = if is_removed { "/services".to_owned() } else { back(&headers) };
     Redirect::to(&target).into_response()
 }

@@ -1,24 +1,30 @@
 //! What the daemon's API offers beside Docker's: `skep dashboard`, `skep top`, `skep token` and Prometheus use it.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::{FromRequestParts, Path, Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use skep_docker_json::types::extensions::{CreatedToken, LoginLink, NewToken, NewWebhook, WebhookSummary};
+use skep_docker_json::types::extensions::{
+    CreatedToken, LoginLink, NewToken, NewWebhook, RemovedToken, WebhookSummary,
+};
 use skep_observe::overview::Audience;
 use skep_observe::{metrics, notifications, top};
 use skep_operations::Backend;
-use skep_operations::{access, documents};
+use skep_operations::access::{self, Permission};
+use skep_operations::documents;
 use skep_proto::ControlError;
-use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
+use skep_proto::model::role::Role;
 use skep_proto::model::stack::previews::project_of_pattern;
+use skep_stack::{StackLimit, is_stack_name, settings};
 
 use crate::session::{self, Grant};
 use crate::{App, Dashboard, serve_connection};
@@ -41,6 +47,17 @@ pub fn api(dashboard: Dashboard) -> Router {
         .route("/skep/webhooks", get(list_webhooks).post(add_webhook))
         .route("/skep/webhooks/{name}", delete(remove_webhook))
         .with_state(dashboard)
+}
+
+/// The backend that names the request's client as the author of changes.
+struct Authored(Backend);
+
+impl FromRequestParts<Dashboard> for Authored {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, dashboard: &Dashboard) -> Result<Self, Infallible> {
+        Ok(Self(Backend { author: (dashboard.shared.author)(parts), ..dashboard.observer.backend().clone() }))
+    }
 }
 
 /// An error in the format of Docker's API.
@@ -123,22 +140,35 @@ async fn connect(State(dashboard): State<Dashboard>, mut request: Request) -> Re
 /// `POST /skep/dashboard/links`: returns the secret of a new link to the dashboard.
 async fn make_link(
     State(dashboard): State<Dashboard>,
-    axum::Json(grant): axum::Json<Grant>,
+    Authored(backend): Authored,
+    limit: Option<axum::Extension<StackLimit>>,
+    axum::Json(mut grant): axum::Json<Grant>,
 ) -> Result<Response, ApiError> {
-    let backend = dashboard.observer.backend();
+    let now = (backend.clock)();
+    let mut token_id = None;
+    // A developer gets a session of their own token, whatever the request asks for.
+    if limit.is_some() {
+        let state = backend.control()?.state();
+        let own = access::tokens(&state).into_iter().find(|token| Some(&*token.name) == backend.author.as_deref());
+        let found = own.and_then(|token| Some((state.document(&token.path())?.id, token)));
+        let (id, token) = found.ok_or_else(|| ApiError(StatusCode::UNAUTHORIZED, "the token was removed".into()))?;
+        let left = token.expires.map_or(u64::MAX, |expires| expires.since(now).as_secs());
+        grant = Grant { name: token.name, role: Role::Viewer, valid: grant.valid.min(left) };
+        token_id = Some(id);
+    }
     // The key of sessions is made here, so that its errors are shown in the terminal.
     let key = session::key(&*backend.control()?).await?;
     if grant.valid == 0 || grant.valid > MAX_VALID {
         let text = format!("a session lasts between a second and {} days", MAX_VALID / 86_400);
         return Err(ApiError(StatusCode::BAD_REQUEST, text));
     }
-    let secret = dashboard.shared.links.make(grant, &key, (backend.clock)());
+    let secret = dashboard.shared.links.make(grant, token_id, &key, now);
     Ok(axum::Json(LoginLink { secret }).into_response())
 }
 
 /// `DELETE /skep/dashboard/sessions`: ends all sessions of the dashboard.
-async fn end_sessions(State(dashboard): State<Dashboard>) -> Result<StatusCode, ApiError> {
-    session::end_all(&*dashboard.observer.backend().control()?).await?;
+async fn end_sessions(Authored(backend): Authored) -> Result<StatusCode, ApiError> {
+    session::end_all(&*backend.control()?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -150,27 +180,51 @@ async fn list_tokens(State(dashboard): State<Dashboard>) -> Result<Response, Api
 
 /// `POST /skep/tokens`: creates a token, and returns its secret.
 async fn create_token(
-    State(dashboard): State<Dashboard>,
+    Authored(backend): Authored,
     axum::Json(new): axum::Json<NewToken>,
 ) -> Result<Response, ApiError> {
-    let backend: &Backend = dashboard.observer.backend();
-    let now: Timestamp = (backend.clock)();
+    let now = (backend.clock)();
     let expires = new.valid.map(|seconds| now.after(Duration::from_secs(seconds)));
-    let is_valid = |name: &str| skep_stack::is_stack_name(project_of_pattern(name).unwrap_or(name));
-    if let Some(name) = new.stacks.iter().find(|name| !is_valid(name)) {
-        return Err(skep_proto::ControlError::InvalidArgument(format!(
-            "{name:?} is neither the name of a stack, nor PROJECT-pr-* for all previews of a project"
-        ))
-        .into());
-    }
-    let token = access::create_token(&*backend.control()?, &new.name, new.role, new.stacks.clone(), expires).await?;
+    let token = access::create_token(&*backend.control()?, &new.name, permission(&new)?, expires).await?;
     Ok((StatusCode::CREATED, axum::Json(CreatedToken { token, stacks: new.stacks })).into_response())
 }
 
-/// `DELETE /skep/tokens/{name}`: removes a token.
-async fn remove_token(State(dashboard): State<Dashboard>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
-    access::remove_token(&*dashboard.observer.backend().control()?, &name).await?;
-    Ok(StatusCode::NO_CONTENT)
+fn permission(new: &NewToken) -> Result<Permission, ControlError> {
+    let stacks = new.stacks.clone();
+    if new.developer {
+        let is_pattern = |text: &String| !text.starts_with('*') && is_stack_name(&text.replace('*', "x"));
+        if stacks.is_empty() || !stacks.iter().all(is_pattern) {
+            let text =
+                "a developer needs names of stacks, in which * may stand for any text but the start, as in 'shop-*'";
+            return Err(ControlError::InvalidArgument(text.into()));
+        }
+        return Ok(Permission::Developer(stacks));
+    }
+    if let Some(name) = stacks.iter().find(|name| !is_stack_name(project_of_pattern(name).unwrap_or(name))) {
+        return Err(ControlError::InvalidArgument(format!(
+            "{name:?} is neither the name of a stack, nor PROJECT-pr-* for all previews of a project"
+        )));
+    }
+    Ok(if stacks.is_empty() { Permission::Role(new.role) } else { Permission::Stacks(stacks) })
+}
+
+/// `DELETE /skep/tokens/{name}`: removes a token. For one with stacks, returns the variables that it could read.
+async fn remove_token(Authored(backend): Authored, Path(name): Path<String>) -> Result<Response, ApiError> {
+    let control = backend.control()?;
+    let state = control.current_state().await?;
+    let token = access::tokens(&state).into_iter().find(|token| token.name == name && !token.stacks.is_empty());
+    access::remove_token(&*control, &name).await?;
+    let Some(token) = token else { return Ok(StatusCode::NO_CONTENT.into_response()) };
+    let mut removed = RemovedToken::default();
+    for stack in StackLimit::of(&token, &state).stacks.iter() {
+        let mut names: Vec<String> = settings::variables(&state, stack).unwrap_or_default().into_keys().collect();
+        let secrets = state.secrets().into_iter().filter(|secret| secret.spec.annotations.is_of(stack));
+        names.extend(secrets.map(|secret| format!("the secret {}", secret.spec.annotations.name)));
+        if !names.is_empty() {
+            removed.readable.insert(stack.clone(), names);
+        }
+    }
+    Ok(axum::Json(removed).into_response())
 }
 
 #[derive(serde::Deserialize)]
@@ -200,10 +254,11 @@ async fn list_webhooks(State(dashboard): State<Dashboard>) -> Result<Response, A
 /// `POST /skep/webhooks`: stores a webhook if it accepts a test message.
 async fn add_webhook(
     State(dashboard): State<Dashboard>,
+    Authored(backend): Authored,
     axum::Json(new): axum::Json<NewWebhook>,
 ) -> Result<StatusCode, ApiError> {
-    let control = dashboard.observer.backend().control()?;
-    notifications::add(&*control, &new.name, &new.url, new.every).await?;
+    let control = backend.control()?;
+    notifications::add(&*control, &new.name, &new.url, new.every, new.releases).await?;
     let message = notifications::notice("This webhook receives problems of a skep cluster.", 0);
     if let Err(error) = (dashboard.shared.send)(new.url, message).await {
         notifications::remove(&*control, &new.name).await?;
@@ -213,7 +268,7 @@ async fn add_webhook(
 }
 
 /// `DELETE /skep/webhooks/{name}`: removes a webhook.
-async fn remove_webhook(State(dashboard): State<Dashboard>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
-    notifications::remove(&*dashboard.observer.backend().control()?, &name).await?;
+async fn remove_webhook(Authored(backend): Authored, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
+    notifications::remove(&*backend.control()?, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }

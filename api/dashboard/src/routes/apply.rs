@@ -14,17 +14,17 @@ use skep_manifest::reader::{Isolated, STANDARD_INPUT};
 use skep_manifest::stack::StackService;
 use skep_manifest::{Input, Options, Stack};
 use skep_operations::Backend;
-use skep_proto::model::role::Role;
 use skep_proto::model::stack::plan::{How, Prune, Refusal};
+use skep_proto::model::stack::wanted::sources::Environment;
 use skep_stack::settings::Values;
-use skep_stack::{Request, StackError, Stacks};
+use skep_stack::{Request, StackError, StackLimit, Stacks};
 
 use super::page::respond_once;
 use super::{failed, html};
-use crate::App;
 use crate::session::Session;
 use crate::view::apply::{self, Applied, Outcome};
 use crate::view::{self, Context, messages};
+use crate::{App, developer};
 
 /// How long the page waits for the leader. It does not wait for tasks.
 const WAIT: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ pub async fn run(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    if session.role < Role::Admin {
+    if !session.may_deploy() {
         return answer(&app, &session, &headers, Applied::default()).await;
     }
     let mut fields: HashMap<String, String> = url::form_urlencoded::parse(&body).into_owned().collect();
@@ -51,7 +51,8 @@ pub async fn run(
     let step = take("step");
     let backend = app.observer.backend().by(&session.name);
     let seen = (step == "apply").then(|| take("seen"));
-    let output = apply(backend, text.clone(), stack.clone(), seen).await.map_err(|error| error.0);
+    let output =
+        apply(backend, session.limit.clone(), text.clone(), stack.clone(), seen).await.map_err(|error| error.0);
     answer(&app, &session, &headers, Applied { text, stack, output: Some(output) }).await
 }
 
@@ -65,10 +66,16 @@ impl From<StackError> for Refused {
 }
 
 /// Does what `skep apply --detach` does with standard input. Only shows the plan unless it is the one that was `seen`.
-async fn apply(backend: Backend, text: String, name: String, seen: Option<String>) -> Result<Outcome, Refused> {
+async fn apply(
+    backend: Backend,
+    limit: Option<StackLimit>,
+    text: String,
+    name: String,
+    seen: Option<String>,
+) -> Result<Outcome, Refused> {
     // Browsers drop a line end at the start of a text area.
     let file = fingerprint(&[&name, text.trim_start_matches('\n')]);
-    let stacks = Arc::new(Stacks::new(backend)?);
+    let stacks = Arc::new(Stacks::new(backend)?.within(limit.clone()));
     let runtime = tokio::runtime::Handle::current();
     let of_thread = Arc::clone(&stacks);
     // Parsed files cannot move between threads, and large ones take a while.
@@ -81,10 +88,21 @@ async fn apply(backend: Backend, text: String, name: String, seen: Option<String
         if name.is_empty() {
             return Err(Refused("the stack has no name: fill in the field Stack, or add name: to the file".into()));
         }
+        if limit.is_some_and(|limit| !limit.has(&name)) {
+            return Err(Refused(format!("{name} is none of your stacks")));
+        }
         let Values { variables: stored, domain } = runtime.block_on(of_thread.values(&name))?;
-        let options = Options { stored, domain, ..options };
+        let mut options = Options { stored, domain, ..options };
+        let is_sound = skep_manifest::open(&inputs, &options, &Isolated).is_sound();
+        let last = if is_sound { runtime.block_on(of_thread.revisions(&name))?.pop() } else { None };
+        // The stack of an environment stays one, as with `skep apply --stack`.
+        if let Some(sources) = last.as_ref().and_then(|last| last.wanted.sources.as_deref())
+            && let Some(environment) = &sources.environment
+        {
+            options.stack = Some(sources.project.clone());
+            options.own_environment = Some(Environment { name: environment.name.clone(), has_override: false });
+        }
         let opened = skep_manifest::open(&inputs, &options, &Isolated);
-        let last = if opened.is_sound() { runtime.block_on(of_thread.revisions(&opened.name))?.pop() } else { None };
         let objects = last.as_ref().map_or(&[][..], |last| &last.wanted.objects);
         let needs_context = opened.is_sound() && opened.has_manifests(objects);
         let cluster =
@@ -161,15 +179,21 @@ fn unbuilt(stack: &Stack) -> Vec<Refusal> {
 }
 
 async fn answer(app: &App, session: &Session, headers: &HeaderMap, applied: Applied) -> Response {
-    if session.role < Role::Admin {
+    if !session.may_deploy() {
         let text = "Applying a file needs the role admin.";
         return html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response();
     }
     let snapshot = match app.observer.snapshot(Duration::from_secs(1)).await {
-        Ok(snapshot) => snapshot,
+        Ok(snapshot) => developer::visible(snapshot, session.limit.as_ref()),
         Err(error) => return failed(&error),
     };
     let loads = view::ContainerLoads::new();
-    let cx = Context { snapshot: &snapshot, role: session.role, path: "/apply", loads: &loads };
+    let cx = Context {
+        snapshot: &snapshot,
+        role: session.role,
+        limit: session.limit.as_ref(),
+        path: "/apply",
+        loads: &loads,
+    };
     respond_once(headers, view::shell(&cx, "Apply a file", false, &apply::page(&applied)))
 }

@@ -12,7 +12,6 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
 use skep_proto::model::Timestamp;
-use skep_proto::model::role::Role;
 
 use super::page::Address;
 use crate::App;
@@ -46,7 +45,7 @@ pub async fn follow(
         shown: None,
         revision: query.revision,
         quiet_since: (app.observer.backend().clock)(),
-        role: session.role,
+        session,
         is_gone: false,
         app,
         _permit: permit,
@@ -67,7 +66,7 @@ pub fn events(body: Body) -> Response {
 
 struct Reader {
     app: App,
-    role: Role,
+    session: Session,
     is_gone: bool,
     address: Address,
     /// The page that the browser shows.
@@ -85,9 +84,8 @@ impl Reader {
             if self.is_gone {
                 return None;
             }
-            // Without a leader the page stays as it is.
             if let Ok(snapshot) = self.app.observer.snapshot(POLL).await {
-                let page = self.app.page(&self.address, self.role, &snapshot).await;
+                let page = self.app.page(&self.address, &self.session, snapshot).await;
                 let Some(page) = page else { return self.gone() };
                 let is_shown = self.shown.is_none() && page.revision == self.revision;
                 let update = if is_shown { None } else { page.since(self.shown.as_deref()) };

@@ -1,4 +1,4 @@
-//! `/login/SECRET`: turns a link into a session.
+//! `/login/SECRET`: turns a link into a session. `/logout` removes it from the browser.
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
@@ -34,8 +34,17 @@ pub async fn open(State(app): State<App>, Path(secret): Path<String>, method: Me
     let name = app.transport.cookie(&headers);
     let value = session.sign(&key);
     let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
-    let mut response = html(StatusCode::OK, &messages::resume(Some(&session::proof(&value, &key)))).into_response();
+    let role = if session.token.is_some() { "developer" } else { session.role.as_str() };
+    let user = format!("{} ({role})", session.name);
+    let page = messages::resume(Some((&session::proof(&value, &key), &user)));
+    let mut response = html(StatusCode::OK, &page).into_response();
     let cookie = HeaderValue::from_str(&cookie).expect("the cookie has only letters, digits and signs of its own");
     response.headers_mut().insert(SET_COOKIE, cookie);
     response
+}
+
+pub async fn close(State(app): State<App>, headers: HeaderMap) -> Response {
+    let secure = if app.transport == Transport::Tls { "; Secure" } else { "" };
+    let cookie = format!("{}=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax{secure}", app.transport.cookie(&headers));
+    ([(SET_COOKIE, cookie)], html(StatusCode::OK, &messages::sign_in(false))).into_response()
 }

@@ -11,14 +11,13 @@ use maud::Html;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::ServiceOverview;
 use skep_proto::model::load::INTERVAL;
-use skep_proto::model::role::Role;
 use skep_proto::model::{ContainerId, TaskState};
 
 use super::{failed, html};
 use crate::live::{self, Page};
 use crate::session::Session;
 use crate::view::{self, Context, NOTE, messages};
-use crate::{App, compress};
+use crate::{App, compress, developer};
 
 /// A page's address, as the browser shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,14 +47,26 @@ impl Address {
 
 impl App {
     /// The page as it is now; `None` when there is no such page.
-    pub(super) async fn page(&self, address: &Address, role: Role, snapshot: &Arc<Snapshot>) -> Option<Arc<Page>> {
-        let key = format!("{role} {address:?}");
+    pub(super) async fn page(
+        &self,
+        address: &Address,
+        session: &Session,
+        snapshot: Arc<Snapshot>,
+    ) -> Option<Arc<Page>> {
+        let role = session.role;
+        let limit = session.limit.as_ref();
+        let key = format!("{role} {:?} {address:?}", limit.map(|limit| &limit.stacks));
+        let state = self.observer.backend().control().ok()?.state();
+        if limit.is_some_and(|limit| !developer::admits(limit, &address.path, &state)) {
+            return None;
+        }
+        let snapshot = &developer::visible(snapshot, limit);
         if let Some(stack) =
             address.path.strip_prefix("/stacks/").filter(|name| !name.is_empty() && !name.contains('/'))
         {
             let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(&address.query).finish();
-            let past = self.past_of(snapshot, stack, &query).await?;
-            let cx = Context { snapshot, role, path: "/services", loads: &view::ContainerLoads::new() };
+            let past = self.past_of(snapshot, stack, &query, session).await?;
+            let cx = Context { snapshot, role, limit, path: "/services", loads: &view::ContainerLoads::new() };
             let make = || view::shell(&cx, stack, true, &view::stack::page(&cx, &past)).into_string();
             return Some(self.shared.pages.get(&key, snapshot.revision, make));
         }
@@ -72,7 +83,7 @@ impl App {
             None => Arc::default(),
         };
         let make = || {
-            let cx = Context { snapshot, role, path: &address.path, loads: &loads };
+            let cx = Context { snapshot, role, limit, path: &address.path, loads: &loads };
             let (title, main) = content(&cx, address, service);
             view::shell(&cx, &title, true, &main).into_string()
         };
@@ -104,6 +115,7 @@ fn content(cx: &Context<'_>, address: &Address, service: Option<&ServiceOverview
         return (service.name().to_owned(), view::service::page(cx, service));
     }
     match address.path.as_str() {
+        _ if cx.limit.is_some() => ("Services".into(), view::services::page(cx)),
         "/services" => ("Services".into(), view::services::page(cx)),
         "/routes" => ("Routes".into(), view::routes::page(cx)),
         "/nodes" => ("Nodes".into(), view::nodes::page(cx, address.value("only").unwrap_or_default())),
@@ -127,7 +139,7 @@ pub async fn show(State(app): State<App>, Extension(session): Extension<Session>
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
-    let Some(page) = app.page(&address, session.role, &snapshot).await else {
+    let Some(page) = app.page(&address, &session, snapshot).await else {
         let text = format!("There is no page {}. It may have been removed.", address.path);
         return html(StatusCode::NOT_FOUND, &messages::error("Not found", &text)).into_response();
     };
@@ -160,6 +172,12 @@ pub async fn doctor(State(app): State<App>, Extension(session): Extension<Sessio
         .await
         .map_err(|error| error.to_string());
     let loads = view::ContainerLoads::new();
-    let cx = Context { snapshot: &snapshot, role: session.role, path: "/nodes", loads: &loads };
+    let cx = Context {
+        snapshot: &snapshot,
+        role: session.role,
+        limit: session.limit.as_ref(),
+        path: "/nodes",
+        loads: &loads,
+    };
     respond_once(&headers, view::shell(&cx, "Checks", false, &view::nodes::checks(&answer)))
 }

@@ -15,7 +15,9 @@ use skep_proto::model::stack::points::{Restore, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{environment_of, project_of};
 use skep_stack::restore_plan::{self, RestoreChoice};
-use skep_stack::{StackError, Stacks, VariablesOutcome, VariablesRequest, is_stack_name, previews, protection};
+use skep_stack::{
+    StackError, StackLimit, Stacks, VariablesOutcome, VariablesRequest, is_stack_name, previews, protection,
+};
 
 use super::page::respond_once;
 use super::{failed, html};
@@ -43,17 +45,29 @@ pub async fn perform(
     Path(stack): Path<String>,
     body: Bytes,
 ) -> Response {
-    if session.role < Role::Admin {
+    if !session.may_deploy() {
         return not_allowed();
     }
     let action = match StackAction::read(&stack, &url::form_urlencoded::parse(&body).into_owned().collect()) {
         Ok(action) => action,
         Err(error) => return html(StatusCode::BAD_REQUEST, &messages::error("Not possible", error)).into_response(),
     };
+    let is_allowed = match (&session.limit, &action) {
+        (None, _) | (Some(_), StackAction::SetVariable { .. }) => true,
+        (Some(limit), StackAction::EndPreview(preview)) => limit.has(preview),
+        (Some(_), StackAction::Protect | StackAction::BackUp | StackAction::Restore(_)) => false,
+    };
+    if !is_allowed {
+        return not_allowed();
+    }
     let command = action.command(&stack);
-    let result = action.perform(app.observer.backend().by(&session.name), &stack).await;
+    let result = action.perform(app.observer.backend().by(&session.name), session.limit.clone(), &stack).await;
     tracing::info!(by = %session.name, command, is_done = result.is_ok(), "an action of the dashboard");
-    app.keep_note(&session, Note { command, result: result.map(|()| None).map_err(|error| error.to_string()) });
+    let (remark, result) = match result {
+        Ok(remark) => (remark, Ok(None)),
+        Err(error) => (None, Err(error.to_string())),
+    };
+    app.keep_note(&session, Note { command, result, remark });
     Redirect::to(&format!("/stacks/{stack}")).into_response()
 }
 
@@ -72,8 +86,13 @@ pub async fn backups(
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
-    let cx =
-        Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &view::ContainerLoads::new() };
+    let cx = Context {
+        snapshot: &snapshot,
+        role: session.role,
+        limit: session.limit.as_ref(),
+        path: "/services",
+        loads: &view::ContainerLoads::new(),
+    };
     respond_once(&headers, view::shell(&cx, "Restore", false, &view::stack::protection::backups(&stack, &list)))
 }
 
@@ -91,6 +110,7 @@ impl StackAction {
             "set" if fields.contains_key("unset") => {
                 Self::SetVariable { name: field("name")?.trim().into(), value: None }
             }
+            "set" if field("value")?.is_empty() => return Err("Nothing was stored: give the variable a value."),
             "set" => Self::SetVariable { name: field("name")?.trim().into(), value: Some(field("value")?) },
             "protect" => Self::Protect,
             "backup" => Self::BackUp,
@@ -100,7 +120,9 @@ impl StackAction {
             "restore" => {
                 Self::Restore(Restore { target: field("target")?, point: field("point")?, ..Restore::default() })
             }
-            "end-preview" if project_of(&field("preview")?) == Some(stack) => Self::EndPreview(field("preview")?),
+            "end-preview" if field("preview")? == stack || project_of(&field("preview")?) == Some(stack) => {
+                Self::EndPreview(field("preview")?)
+            }
             _ => return Err("There is no such action."),
         })
     }
@@ -114,53 +136,64 @@ impl StackAction {
             Self::BackUp => format!("skep stack backup {stack} -d"),
             Self::Restore(restore) => format!("skep stack restore {stack} --from {:.8} -d", quote(&restore.point)),
             Self::EndPreview(own) => {
-                format!("skep preview rm --stack {stack} {}", quote(environment_of(own).unwrap_or(own)))
+                let project = project_of(own).unwrap_or(stack);
+                format!("skep preview rm --stack {project} {}", quote(environment_of(own).unwrap_or(own)))
             }
         }
     }
 
-    async fn perform(self, backend: Backend, stack: &str) -> Result<(), StackError> {
+    /// Returns a remark for an action whose result is not known yet.
+    async fn perform(
+        self,
+        backend: Backend,
+        limit: Option<StackLimit>,
+        stack: &str,
+    ) -> Result<Option<String>, StackError> {
         let control = &*backend.control()?;
-        match self {
-            Self::SetVariable { name, value } => set_variable(backend, stack, name, value).await,
+        let begun = match self {
+            Self::SetVariable { name, value } => {
+                return set_variable(&Stacks::new(backend)?.within(limit), stack, name, value).await.map(Some);
+            }
             Self::Protect => {
                 let policy = protection::policy(&*control.current_state().await?, Some(stack))?.unwrap_or_default();
-                protection::set_policy(control.protect()?.points(), Some(stack), Policy { is_on: true, ..policy }).await
+                protection::set_policy(control.protect()?.points(), Some(stack), Policy { is_on: true, ..policy })
+                    .await?;
+                return Ok(None);
             }
-            Self::BackUp => {
-                let work = Work::Backup { target: String::new(), is_scheduled: false };
-                protection::begin(control.protect()?.points(), stack, work).await.map(drop)
-            }
+            Self::EndPreview(own) => return previews::end(control, &own).await.map(|_| None),
+            Self::BackUp => Work::Backup { target: String::new(), is_scheduled: false },
             Self::Restore(Restore { target, point, .. }) => {
                 let choice = RestoreChoice { target, from: Some(point), ..RestoreChoice::default() };
                 let plan = restore_plan::plan(&backend, stack, &choice).await?;
-                protection::begin(control.protect()?.points(), stack, Work::Restore(plan.restore)).await.map(drop)
+                Work::Restore(Restore { author: backend.author.as_deref().map(str::to_owned), ..plan.restore })
             }
-            Self::EndPreview(own) => previews::end(control, &own).await.map(drop),
-        }
+        };
+        protection::begin(control.protect()?.points(), stack, begun).await?;
+        Ok(Some("Begun. Its result is under Protection.".to_owned()))
     }
 }
 
-/// The page then shows the release and its verdict.
-async fn set_variable(backend: Backend, stack: &str, name: String, value: Option<String>) -> Result<(), StackError> {
+/// Returns a remark. The page then shows the release and its verdict.
+async fn set_variable(stacks: &Stacks, stack: &str, name: String, value: Option<String>) -> Result<String, StackError> {
     let mut request = VariablesRequest::default();
     if let Some(value) = value {
         request.set.insert(name, Confidential(value));
     } else {
         request.unset.insert(name);
     }
-    let changed = Stacks::new(backend)?.change_variables(stack, request).await?;
-    let mut reasons = changed.warnings;
-    reasons.extend(changed.unused.iter().map(|name| format!("no service uses {name}")));
-    match changed.outcome {
-        VariablesOutcome::Stored | VariablesOutcome::AwaitsFirstApply => {}
+    let changed = stacks.change_variables(stack, request).await?;
+    let reasons = match changed.outcome {
+        VariablesOutcome::Stored | VariablesOutcome::AwaitsFirstApply => Vec::new(),
         VariablesOutcome::Applied { answer, .. } => {
-            reasons.extend(answer.refusals.into_iter().map(|refusal| refusal.message));
+            answer.refusals.into_iter().map(|refusal| refusal.message).collect()
         }
-        VariablesOutcome::Failed(why) => reasons.push(why),
+        VariablesOutcome::Failed(why) => vec![why],
+    };
+    if !reasons.is_empty() {
+        return Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; "))));
     }
-    if reasons.is_empty() {
-        return Ok(());
-    }
-    Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; "))))
+    let mut sentences = vec!["Stored. The state of the last release is below.".to_owned()];
+    sentences.extend(changed.unused.iter().map(|name| format!("No service uses {name}.")));
+    sentences.extend(changed.warnings.iter().map(|warning| format!("Warning: {warning}.")));
+    Ok(sentences.join(" "))
 }

@@ -40,7 +40,13 @@ pub async fn show(State(app): State<App>, Extension(session): Extension<Session>
     };
     let (reports, copies) = tokio::join!(reports(&app, &snapshot), copies(app.observer.backend()));
     let loads = view::ContainerLoads::new();
-    let cx = Context { snapshot: &snapshot, role: session.role, path: "/storage", loads: &loads };
+    let cx = Context {
+        snapshot: &snapshot,
+        role: session.role,
+        limit: session.limit.as_ref(),
+        path: "/storage",
+        loads: &loads,
+    };
     respond_once(&headers, view::shell(&cx, "Storage", false, &storage::page(&reports, &copies, &snapshot.findings)))
 }
 

@@ -19,7 +19,6 @@ use serde::Deserialize;
 use skep_backend::engine::{Attached, TerminalSize};
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ExecConfig;
-use skep_proto::model::role::Role;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
@@ -72,7 +71,7 @@ pub async fn show(
         return refused;
     }
     let snapshot = match app.observer.snapshot(Duration::from_secs(1)).await {
-        Ok(snapshot) => snapshot,
+        Ok(snapshot) => crate::developer::visible(snapshot, session.limit.as_ref()),
         Err(error) => return failed(&error),
     };
     let found = snapshot.overview.tasks().find(|task| ContainerId::of_task(task.id, 0).to_string() == container);
@@ -82,16 +81,18 @@ pub async fn show(
     };
     let path = format!("/services/{}", task.service_name);
     let loads = view::ContainerLoads::new();
-    let cx = Context { snapshot: &snapshot, role: session.role, path: &path, loads: &loads };
+    let cx =
+        Context { snapshot: &snapshot, role: session.role, limit: session.limit.as_ref(), path: &path, loads: &loads };
     let page = view::shell(&cx, "Terminal", false, &view::terminal::page(&cx, task, &container));
     respond_once(&headers, page)
 }
 
-/// Whoever has a shell in a container that mounts a node's disk is root there.
+/// Whoever has a shell in a container that mounts a node's disk is root there. The guard has checked the
+/// container of a developer.
 fn refuse(session: &Session) -> Option<Response> {
     let text = "A terminal needs the role admin.";
     let page = || html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response();
-    (session.role < Role::Admin).then(page)
+    (!session.may_deploy()).then(page)
 }
 
 /// The window's size in characters.
@@ -130,10 +131,11 @@ pub async fn open(
             .filter(|size| *size != TerminalSize::default()),
         ..ExecConfig::default()
     };
-    let (exec, Attached { input, output, .. }) = match app.observer.backend().exec(container, config).await {
-        Ok(started) => started,
-        Err(error) => return (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
-    };
+    let (exec, Attached { input, output, .. }) =
+        match app.observer.backend().by(&session.name).exec(container, config).await {
+            Ok(started) => started,
+            Err(error) => return (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
+        };
     tracing::info!(by = %session.name, container.id = %container, "a terminal was opened");
     let (sender, receiver) = mpsc::channel(WAITING);
     skep_io::task::spawn(write_keys(input.unwrap_or_else(|| Box::new(tokio::io::sink())), receiver));

@@ -58,7 +58,9 @@ pub fn page(applied: &Applied) -> Html {
                         @if has_changes { button.primary name="step" value="apply" { "Apply these changes" } }
                         @if output.is_done { p { a href={ "/stacks/" (output.stack) "#releases" } { "Watch the release" } } }
                     }
-                    Some(Err(error)) => { h2 { "This cannot be applied" } pre.error { (error) } }
+                    Some(Err(error)) => { h2 { "This cannot be applied" } pre.error { (error) }
+                        @if skep_stack::is_stack_name(&applied.stack) { p { a href={ "/stacks/" (applied.stack) "?hours=1#variables" } target="_blank" { "Store variables for " (applied.stack) } } }
+                    }
                 }
                 (command("skep apply -f compose.yaml"))
             }

@@ -48,7 +48,11 @@ pub fn hexagons(overview: &Overview, slots: &[(Slot, &Task)]) -> Html {
     };
     html! {
         @if slots.len() <= HEXAGONS {
-            @for (slot, task) in slots { i.cell.(class(slot.condition)) title=(title(slot, task)) {} }
+            @for (slot, task) in slots {
+                // Nobody reports the end of a task on a lost node.
+                @let is_lost = slot.node.is_some_and(|node| overview.nodes[node].is_lost());
+                i.cell.(if is_lost { "bad" } else { class(slot.condition) }) title={ (title(slot, task)) @if is_lost { ", which is down" } } {}
+            }
         } @else {
             @for condition in Condition::ALL {
                 @let count = slots.iter().filter(|(slot, _)| slot.condition == condition).count();

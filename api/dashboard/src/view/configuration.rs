@@ -165,7 +165,13 @@ pub fn last_change(cx: &Context<'_>, service: &ServiceOverview) -> Html {
         return piece(
             "changes",
             &html! {
-                section #changes { h2 { "Last change" } p.quiet { "None since it was created: " (author(cx, service)) "." } }
+                section #changes {
+                    h2 { "Last change" }
+                    @if found.update_status.is_some() {
+                        p { "The last change was rolled back: " (author(cx, service)) "." }
+                        @if !service.stack().is_empty() { p.quiet { "What was tried is on the page of the stack " (stack_link(service.stack())) "." } }
+                    } @else { p.quiet { "None since it was created " (when(found.meta.created_at)) "." } }
+                }
             },
         );
     };

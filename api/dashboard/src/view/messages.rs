@@ -10,14 +10,21 @@ use super::{button, command, document, mark};
 pub struct Note {
     pub command: String,
     pub result: Result<Option<Action>, String>,
+    /// In place of "Done", for an action that may still fail.
+    pub remark: Option<String>,
 }
 
 pub fn note(note: &Note) -> Html {
+    let look = match (&note.result, &note.remark) {
+        (Err(_), _) => "bad",
+        (Ok(_), Some(_)) => "busy",
+        (Ok(_), None) => "run",
+    };
     html! {
-        div.note.(if note.result.is_ok() { "run" } else { "bad" }) role="status" {
+        div.note.(look) role="status" {
             @match &note.result {
                 Ok(undo) => {
-                    b { "Done." } " " code { (note.command) }
+                    b { (note.remark.as_deref().unwrap_or("Done.")) } " " code { (note.command) }
                     @if let Some(undo) = undo { (button("Undo", undo)) }
                 }
                 Err(error) => { b { "Failed: " (error) } " " code { (note.command) } }
@@ -48,11 +55,12 @@ pub fn invitation() -> Html {
     alone("Sign in", &html! { p { "This link works once." } form method="post" { button { "Open the dashboard" } } })
 }
 
-/// Continues with the proof of the session. After a sign-in it first stores that `proof`.
-pub fn resume(proof: Option<&str>) -> Html {
+/// Continues with the proof of the session. After a sign-in it first stores that proof, and who has signed in.
+pub fn resume(signed_in: Option<(&str, &str)>) -> Html {
+    let (proof, user) = signed_in.unzip();
     html! {
         (maud::DOCTYPE)
-        html lang="en" data-proof=[proof] data-resume {
+        html lang="en" data-proof=[proof] data-user=[user] data-resume {
             head {
                 meta charset="utf-8";
                 title { "skep" }
@@ -67,5 +75,5 @@ pub fn resume(proof: Option<&str>) -> Html {
 }
 
 pub fn error(title: &str, text: &str) -> Html {
-    alone(title, &html! { p { (text) } p { a href="/" { "Back to the overview" } } })
+    alone(title, &html! { p { (text) } p.links { a #back href="#" { "Back" } a href="/" { "Back to the overview" } } })
 }

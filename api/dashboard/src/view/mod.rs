@@ -30,6 +30,8 @@ use skep_proto::model::role::Role;
 use skep_proto::model::traffic::Counts;
 use skep_proto::quantity::count;
 
+use skep_stack::StackLimit;
+
 use crate::live::piece;
 
 pub use components::*;
@@ -59,6 +61,8 @@ pub type ContainerLoads = HashMap<String, Vec<LoadPoint>>;
 pub struct Context<'a> {
     pub snapshot: &'a Snapshot,
     pub role: Role,
+    /// For a developer. The snapshot then has only those stacks.
+    pub limit: Option<&'a StackLimit>,
     /// The page's path.
     pub path: &'a str,
     /// Of the service that the page shows.
@@ -72,6 +76,11 @@ impl Context<'_> {
 
     pub fn may(&self, role: Role) -> bool {
         self.role >= role
+    }
+
+    /// See [`crate::session::Session::may_deploy`].
+    pub fn may_deploy(&self) -> bool {
+        self.may(Role::Admin) || self.limit.is_some()
     }
 
     /// The condition of its tasks, unless its visitors get errors or wait long.
@@ -109,24 +118,38 @@ pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Html) -> Html 
         header {
             a.mark href="/" aria-label="skep, overview" { (mark()) b { "skep" } }
             nav aria-label="Pages" {
-                @for (path, name) in PAGES {
+                @for (path, name) in PAGES.into_iter().filter(|(path, _)| cx.limit.is_none() || *path == "/services") {
                     a href=(path) aria-current=[is_here(path).then_some("page")] { (name) }
                 }
             }
             (piece("health", &html! {
                 a #health.(look) href="/" { (health) }
             }))
-            @if cx.may(Role::Admin) { a.button href="/apply" { "Apply a file" } }
+            @if cx.may_deploy() { a.button href="/apply" { "Apply a file" } }
+            form #logout method="post" action="/logout" { button { "Sign out" } }
             button #keys type="button" aria-label="Keyboard shortcuts" title="Keyboard shortcuts (?)" { "?" }
         }
         main #main tabindex="-1" {
             (Html::from_already_escaped_const(NOTE))
-            (main)
+            // The whole content is a piece, so that no part of a page can stay behind.
+            (piece("page", &html! { div #page .unconfirmed[!cx.overview().has_leader()] { (without_leader(cx.overview())) (main) } }))
         }
         footer #offline hidden { "Not connected: this page may be out of date. Reconnecting…" }
+        footer #ended hidden { "Your session has ended, and this page is out of date. " a href="/" { "Sign in" } }
     };
     let revision = is_live.then_some(cx.snapshot.revision);
     document(title, icon, revision, cx.snapshot.made_at.0, &body)
+}
+
+fn without_leader(overview: &Overview) -> Html {
+    let managers = overview.nodes.iter().filter(|node| node.manager.is_some_and(|manager| !manager.reachable));
+    let silent: Vec<&str> = managers.map(|node| node.name()).collect();
+    html! { @if !overview.has_leader() && !overview.nodes.is_empty() {
+        p #leaderless .note.bad role="status" {
+            "The cluster has no leader. This is the last state that this manager knows, and nodes or tasks may have failed since."
+            @if !silent.is_empty() { " No answer from " (silent.join(", ")) "." }
+        }
+    } }
 }
 
 /// A whole HTML document.

@@ -45,7 +45,7 @@ pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Html {
             }
         }
         (piece("map", &html! { div.wide #map { @if !services.is_empty() { (picture(cx, services, &networks)) } } }))
-        @if all.len() > MAX_SERVICES { p.quiet { "The picture shows " (MAX_SERVICES) " of " (all.len()) " services: choose a stack." } }
+        @if all.len() > MAX_SERVICES { p.quiet { "The picture shows " (MAX_SERVICES) " of " (all.len()) " services." @if all.iter().any(|one| one.stack() != all[0].stack()) { " Choose a stack." } } }
         (piece("networks", &html! {
             div.wide #networks { table.list {
                 thead { tr { th { "Network" } th { "Subnets" } th { "Services" } th { "Between nodes" } } }

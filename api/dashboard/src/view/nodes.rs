@@ -101,6 +101,7 @@ fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
         if is_active { ("Drain", Availability::Drain) } else { ("Activate", Availability::Active) };
     let change = Action::SetAvailability { node: name.to_owned(), availability };
     let look = match (found.state, is_active) {
+        (NodeState::Ready, _) if !overview.has_leader() => "busy",
         (NodeState::Down | NodeState::Disconnected, _) => "bad",
         (NodeState::Unknown, _) => "busy",
         (NodeState::Ready, true) => "run",
@@ -120,6 +121,7 @@ fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
                     i.cell.(look) {} " " span #(name) { (name) } " " span.quiet { (role) }
                     small { @if let Some(address) = found.address { (address) } @for (key, value) in &found.spec.annotations.labels { " · " (key) @if !value.is_empty() { "=" (value) } } }
                     @if look == "bad" { div.error { "down " (when(found.meta.updated_at)) } }
+                    @if !overview.has_leader() { div.error { "not known without a leader" } }
                     @if found.host_answers() { div.quiet { "its host answers, and its tasks keep their traffic" } }
                     @if node.is_silent() { div.error { "silent " (when(found.meta.updated_at)) } }
                     @if !is_active { div.quiet { "gets no new tasks: " (found.spec.availability.as_str()) } }

@@ -26,7 +26,7 @@ pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Html {
         (piece("state", &html! {
             div #state {
                 h1 { @if !service.stack().is_empty() { span.quiet { (service.stack()) "_" } } (service.short_name()) }
-                p { (state(service)) " " (ports(cx.overview(), service)) (progress(service)) }
+                p { (state(cx, service)) " " (ports(cx.overview(), service)) (progress(service)) }
                 @if let Some(awaited) = waits_for(cx.overview(), service) { p { "It waits for " (awaited) "." } }
                 @for one in found { (overview::finding(cx, one, true)) }
             }
@@ -37,13 +37,14 @@ pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Html {
         section #tasks { h2 { "Tasks" } (tasks(cx, service)) }
         (super::routes::of_service(cx, service))
         (configuration::last_change(cx, service))
-        (logs(service))
+        // A piece of its own never changes, so no update removes the lines that the script has added.
+        (piece("logs", &logs(service)))
         (configuration::section(cx, service))
         (actions(cx, service))
     }
 }
 
-fn state(service: &ServiceOverview) -> String {
+fn state(cx: &Context<'_>, service: &ServiceOverview) -> String {
     let mode = match service.service.spec.mode {
         ServiceMode::Replicated { .. } => "replicated",
         ServiceMode::Global => "global",
@@ -54,6 +55,7 @@ fn state(service: &ServiceOverview) -> String {
     let condition = match (service.condition, update) {
         (_, Some(UpdateState::Paused)) => "Update paused",
         (_, Some(UpdateState::RollbackPaused)) => "Rollback paused",
+        (Condition::Running, _) if cx.condition(service) == Condition::Failing => "Running, but its requests fail",
         (Condition::Failing, _) => "Failing",
         (Condition::Waiting, _) => "Waiting for a node",
         (Condition::Starting, _) => "Starting",
@@ -129,7 +131,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
                 // Rounded, so that noise changes nothing.
                 td { @if let Some(last) = last { (bytes((last.memory >> 18).max(1) << 18)) } }
                 td { @for address in now.attachments.iter().flat_map(|a| &a.addresses).take(3) { code { (address.addr()) } " " } }
-                td { @if now.status.state == skep_proto::model::TaskState::Running && cx.may(Role::Admin) { a.button href={ "/terminal/" (container) } { "Terminal" } } }
+                td { @if now.status.state == skep_proto::model::TaskState::Running && cx.may_deploy() { a.button href={ "/terminal/" (container) } { "Terminal" } } }
             }
         },
     )
@@ -139,6 +141,8 @@ fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Html {
     let end = |task: &Task| match Condition::of(task.status.state) {
         Condition::Failing if task.status.exit_code.is_some() => end_of(task),
         Condition::Failing => task.status.error(),
+        // A task that restarts in place is shut down with the reason of its failure.
+        _ if task.spec.restarts_in_place && task.status.reason.is_some() => format!("failed: {}", task.status.error()),
         _ => task.status.state.as_str().to_owned(),
     };
     html! {
@@ -181,7 +185,8 @@ fn actions(cx: &Context<'_>, service: &ServiceOverview) -> Html {
                 h2 { "Actions" }
                 @if let ServiceMode::Replicated { replicas } = service.service.spec.mode {
                     (action(cx, Role::Operator, "Scale", &Action::Scale { service: name(), replicas },
-                        &html! { label { "Tasks " input type="number" name="replicas" min="0" max="100000" value=(replicas) required; } }))
+                        &html! { label { "Tasks " input type="number" name="replicas" min="0" max="100000" value=(replicas) required; }
+                            @if service.service.spec.task.holds_data() { span.error { "All tasks would write to the same storage." } } }))
                 }
                 (action(cx, Role::Operator, "Update image", &Action::SetImage { service: name(), image: image.clone() },
                     &html! { label { "Image " input name="image" value=(image) size="28" required; } }))

@@ -14,10 +14,10 @@ const MAX_SERVICES: usize = 500;
 
 pub fn page(cx: &Context<'_>) -> Html {
     let overview = cx.overview();
-    let failing = overview.services.iter().filter(|service| needs_attention(service)).count();
+    let failing = overview.services.iter().filter(|service| needs_attention(cx, service)).count();
     let mut services: Vec<&ServiceOverview> = overview.services.iter().collect();
     if services.len() > MAX_SERVICES {
-        services.sort_by_key(|service| !needs_attention(service));
+        services.sort_by_key(|service| !needs_attention(cx, service));
         services.truncate(MAX_SERVICES);
         services.sort_by_key(|service| (service.stack().is_empty(), service.stack(), service.name()));
     }
@@ -38,8 +38,8 @@ pub fn page(cx: &Context<'_>) -> Html {
     }
 }
 
-fn needs_attention(service: &ServiceOverview) -> bool {
-    service.condition <= Condition::Waiting
+fn needs_attention(cx: &Context<'_>, service: &ServiceOverview) -> bool {
+    cx.condition(service) <= Condition::Waiting
 }
 
 fn of_stack(cx: &Context<'_>, services: &[&ServiceOverview]) -> Html {
@@ -65,7 +65,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     piece(
         &id,
         &html! {
-            tr #(id) data-look=(if needs_attention(service) { "bad" } else { "" }) {
+            tr #(id) data-look=(if needs_attention(cx, service) { "bad" } else { "" }) {
                 th scope="row" { a href={ "/services/" (service.name()) } { (service.short_name()) } }
                 td { b.count.(class(cx.condition(service))) { (counts(service)) } " " (hexagons(overview, &service.slot_tasks().collect::<Vec<_>>())) (progress(service)) }
                 td { code { (service.image()) } }

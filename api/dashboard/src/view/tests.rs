@@ -78,6 +78,8 @@ fn past(snapshot: &Snapshot) -> stack::Past {
     let line = Line::new(at.0 * 1_000_000, true, format!("\x1b[31mred\x1b[0m {BOLD}\n").as_bytes());
     stack::Past {
         stack: BOLD.into(),
+        production: None,
+        environments: Vec::new(),
         window: stack::Window::new(stack::Choice { q: BOLD.into(), ..Default::default() }, at, snapshot.made_at),
         revisions: Ok(vec![revision(1), revision(2)]),
         failures: Ok(Failures { failures: vec![failure; 3], ..Failures::default() }),
@@ -95,7 +97,7 @@ fn past(snapshot: &Snapshot) -> stack::Past {
 /// All pages of a snapshot as somebody with this role sees them.
 fn pages(snapshot: &Snapshot, role: Role) -> Vec<String> {
     let loads = ContainerLoads::new();
-    let cx = Context { snapshot, role, path: "/", loads: &loads };
+    let cx = Context { snapshot, role, limit: None, path: "/", loads: &loads };
     let service = &snapshot.overview.services[0];
     let mains = [
         overview::page(&cx),
@@ -152,6 +154,7 @@ fn a_viewer_sees_commands_but_neither_buttons_nor_values_of_variables() {
     let snapshot = snapshot();
     for page in pages(&snapshot, Role::Viewer) {
         assert!(!page.contains("secret"), "{page}");
+        let page = page.replace("<button>Sign out</button>", "");
         assert!(!page.contains("<button>") && !page.contains("/terminal/"), "{page}");
     }
     let service = &pages(&snapshot, Role::Viewer)[2];
@@ -166,7 +169,7 @@ fn a_viewer_sees_commands_but_neither_buttons_nor_values_of_variables() {
 fn a_cluster_without_services_says_how_to_start_one() {
     let empty = Snapshot::of(overview_of(&Sample::new(&["m1"]).state(), &[]));
     let loads = ContainerLoads::new();
-    let cx = Context { snapshot: &empty, role: Role::Viewer, path: "/", loads: &loads };
+    let cx = Context { snapshot: &empty, role: Role::Viewer, limit: None, path: "/", loads: &loads };
     assert!(overview::page(&cx).into_string().contains("skep service create --name hello"));
 }
 
@@ -236,7 +239,8 @@ fn requests_colour_a_stack_whose_tasks_run_and_warnings_are_not_red() {
         snapshot.findings.retain(|one| one.code == Code::RouteFailing);
         let warning = Finding::new(Code::StorageSplit, Object::Volume("media".into()));
         snapshot.findings.push(Finding { outcome: Outcome::Warning, ..warning });
-        let cx = Context { snapshot: &snapshot, role: Role::Viewer, path: "/", loads: &ContainerLoads::new() };
+        let cx =
+            Context { snapshot: &snapshot, role: Role::Viewer, limit: None, path: "/", loads: &ContainerLoads::new() };
         without_marks(&shell(&cx, "", true, &stack::list::section(&cx)).into_string())
     };
     for (status, millis, look, health) in

@@ -17,6 +17,17 @@ pub struct NewToken {
     /// Limits it to deploying these, whatever its role.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stacks: Vec<String>,
+    /// It is for a person who works on `Stacks`, which are patterns then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub developer: bool,
+}
+
+/// `DELETE /skep/tokens/{name}`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RemovedToken {
+    /// The names of the variables whose values it could read, by stack.
+    pub readable: std::collections::BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -52,6 +63,9 @@ pub struct NewWebhook {
     /// Seconds between two regular messages; 0 for none.
     #[serde(default)]
     pub every: u64,
+    /// It also gets a message for each finished release.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub releases: bool,
 }
 
 /// An element of `GET /skep/webhooks`.

@@ -15,11 +15,13 @@ use skep_stack::StackLimit;
 use tower::ServiceExt;
 use url::form_urlencoded;
 
+use super::{commands, developer};
 use crate::api_version::split_version;
 use crate::error::ApiError;
 
 /// Parameters of a build that may have any value. The others must be unset, or are checked.
-const BUILD_OPTIONS: [&str; 12] = [
+const BUILD_OPTIONS: [&str; 13] = [
+    "contexts",
     "dockerfile",
     "target",
     "platform",
@@ -54,7 +56,10 @@ pub async fn answer(
     let parts: Vec<&str> = route.split('/').skip(1).collect();
     // The key of the service's or network's id in the items of a list.
     let mut listed = None;
+    let is_of_developer = limit.is_developer() && developer::admits(method.as_str(), &parts, &limit, &control.state())?;
     match (method.as_str(), parts.as_slice()) {
+        ("POST", ["containers", _, "exec"]) if is_of_developer => request = developer::unprivileged(request).await?,
+        _ if is_of_developer => {}
         ("GET" | "HEAD", ["_ping" | "version"]) | ("POST", ["skep", "stacks", "apply"]) => {}
         // Their handlers select only within the limit.
         ("GET", ["skep", "logs" | "failures" | "load"]) => {}
@@ -106,9 +111,7 @@ pub async fn answer(
         ("GET", ["distribution", image @ .., "json"])
             if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &control.state())) => {}
         ("POST", ["build"]) => query = build_query(&query, token, &limit, &*control.current_state().await?)?,
-        _ => {
-            return Err(forbidden(&format!("{method} {route}: it works with skep apply, and reads services and logs")));
-        }
+        _ => return Err(forbidden(&commands::describe(&parts))),
     }
     *request.uri_mut() = format!("{version}{path}?{query}").parse().map_err(|_| forbidden("this address"))?;
     request.extensions_mut().insert(limit.clone());

@@ -76,7 +76,7 @@ async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Re
     });
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
-            let limit = StackLimit::of_token(token.stacks).with_previews(&control.state());
+            let limit = StackLimit::of(&token, &control.state());
             limited::answer(api, &*control, &token.name, limit, request).await?
         }
         Role::Admin => api.oneshot(request).await.into_response(),

@@ -177,6 +177,7 @@ pub(super) fn build_request(query: BuildQuery, context: Context, client: Arc<dyn
         unset_args,
         labels,
         cache_from,
+        contexts,
         steps,
         // These say where the context comes from and what becomes of the result, which the callers act on.
         names: _,
@@ -188,7 +189,7 @@ pub(super) fn build_request(query: BuildQuery, context: Context, client: Arc<dyn
         is_classic: _,
     } = query;
     let dockerfile_source = None;
-    let contexts = Default::default();
+    let contexts = contexts.into_iter().map(|(name, image)| (name, Context::Image(image))).collect();
     let cache_inline = false;
     BuildRequest {
         dockerfile,

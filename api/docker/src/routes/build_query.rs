@@ -32,6 +32,8 @@ pub(super) struct BuildQuery {
     pub unset_args: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub cache_from: Vec<String>,
+    /// skep's own: images that take the place of those which the Dockerfile names.
+    pub contexts: BTreeMap<String, String>,
     pub steps: StepOptions,
     /// A URL to fetch the context from; empty for the request's body.
     pub remote: String,
@@ -97,6 +99,7 @@ impl BuildQuery {
                 }
                 "labels" => query.labels = json(&key, &value)?,
                 "cachefrom" => query.cache_from = json(&key, &value)?,
+                "contexts" => query.contexts = json(&key, &value)?,
                 "remote" => query.remote = value,
                 "buildid" => query.build_id = value,
                 "version" => version = value,

@@ -8,12 +8,14 @@ use skep_proto::model::kube::pod_security::Policy;
 use skep_proto::model::kube::token::{Claims, ISSUER, user};
 use skep_proto::model::role::Role;
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Document, Labels, Timestamp};
+use skep_proto::model::{Document, Timestamp};
 
 use crate::kinds::known;
 use crate::rbac::{ENFORCED, GROUP};
 use crate::token;
 use crate::view::{World, meta};
+
+const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 
 /// Returns the token, and a warning.
 pub async fn create(
@@ -41,6 +43,7 @@ pub async fn create(
         let document = Draft::new(None, path, SecretData(object.to_string().into())).into_document(&mut rand::rng());
         control.put_document(document)
     };
+    let warning = if role == Role::Admin { enforce_baseline(control, &world, namespace).await? } else { None };
     let uid = meta::uid(put("ServiceAccount", json!({})).await?.id.0);
     let owner = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": name, "uid": uid});
     let binding = json!({"metadata": {"ownerReferences": [owner], "annotations": {ENFORCED: "true"}},
@@ -50,10 +53,31 @@ pub async fn create(
     let iat = world.0.now().0 / 1000;
     let exp = expires.0 / 1000;
     let claims = Claims { iss: ISSUER.into(), sub: user(namespace, name), aud, iat, exp, jti: uid };
-    let level = world.document(known("Namespace"), "", namespace).map(|record| Policy::of_document(&record).enforce);
-    let is_open = role == Role::Admin && level.is_none_or(|level| level == Policy::of_labels(&Labels::new()).enforce);
-    let warning = format!(
-        "its pods can mount any file of a node: kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=baseline"
-    );
-    Ok((token::sign(&world, &claims)?, is_open.then_some(warning)))
+    Ok((token::sign(&world, &claims)?, warning))
+}
+
+/// Without Pod Security, whoever may create a pod is root on its node. A level that an admin has chosen stays. Returns
+/// a warning.
+async fn enforce_baseline(
+    control: &dyn ControlPlane,
+    world: &World,
+    namespace: &str,
+) -> Result<Option<String>, ControlError> {
+    let stored = world.document(known("Namespace"), "", namespace);
+    let mut object = match &stored {
+        Some(document) => document.object()?,
+        None => json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}}),
+    };
+    match object["metadata"]["labels"][ENFORCE].as_str() {
+        Some("privileged") => {
+            return Ok(Some(format!("{namespace} is privileged, so its pods can mount any file of a node")));
+        }
+        Some(_) => return Ok(None),
+        None => {}
+    }
+    crate::patch::merge(&mut object, &json!({"metadata": {"labels": {ENFORCE: "baseline"}}}));
+    let draft = Draft::new(stored.as_deref(), Policy::path(namespace), SecretData(object.to_string().into()));
+    let document = draft.into_document(&mut rand::rng());
+    control.put_document(document).await?;
+    Ok(Some(format!("{namespace} now has the label {ENFORCE}=baseline, which forbids privileged pods")))
 }

@@ -98,7 +98,14 @@ async fn send_as(
 ) -> Result<(Answer, Vec<Write>), Refusal> {
     let (method, media_type) = method.split_once(' ').unwrap_or((method, "application/json"));
     let request = http::Request::builder().method(method).uri(uri).header("content-type", media_type);
-    let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None, stacks: Vec::new() };
+    let user = Token {
+        name: "test".into(),
+        role,
+        created: Timestamp(0),
+        expires: None,
+        stacks: Vec::new(),
+        is_developer: false,
+    };
     let mut call = Call::new(user, request.body(Body::from(body.to_string())).expect("a request"));
     let custom = || {
         RequestTarget::read_with(&call.path, |group, version, plural| {

@@ -10,6 +10,7 @@ use skep_identity::files::{CertificateFiles, ClientFiles, client_config};
 use crate::client::{Client, Endpoint};
 
 pub(super) mod context;
+pub(super) mod invitation;
 
 use context::DockerContext;
 
@@ -58,11 +59,18 @@ fn docker_directory() -> PathBuf {
 
 impl Connection {
     /// A client for the chosen daemon. As with the docker CLI, a flag comes before `DOCKER_HOST`, and that before
-    /// `DOCKER_CONTEXT`. The choice of `docker context use` counts only on a machine that has no daemon.
+    /// `DOCKER_CONTEXT`. A developer's `SKEP_CONNECTION` comes before both variables.
+    /// The choice of `docker context use` counts only on a machine that has no daemon.
     ///
     /// # Errors
     /// When the address, the context or a certificate cannot be used.
     pub fn client(&self) -> anyhow::Result<Client> {
+        if self.host.is_none()
+            && self.context.is_none()
+            && let Some(text) = variable(invitation::VARIABLE)
+        {
+            return invitation::Invitation::client(&text);
+        }
         // Not with `env` on the flags: usage lines would then show them as if they had been given.
         let host = self.host.clone().or_else(|| if self.context.is_none() { variable("DOCKER_HOST") } else { None });
         let context = self.context.clone().or_else(|| if host.is_none() { variable("DOCKER_CONTEXT") } else { None });

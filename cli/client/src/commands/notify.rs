@@ -30,6 +30,9 @@ enum Action {
         /// Also send a message at this interval, such as 5m, for a receiver that raises an alarm when the messages stop
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         every: Option<Duration>,
+        /// Also send a message when a release of a stack has finished
+        #[arg(long)]
+        releases: bool,
     },
     /// List webhooks, with the number of open problems that were reported to each
     #[command(alias = "list")]
@@ -46,9 +49,9 @@ enum Action {
 pub async fn run(command: NotifyCommand, client: &Client) -> anyhow::Result<()> {
     let client = client.clone().with_version(None);
     match command.action {
-        Action::Add { url, name, every } => {
+        Action::Add { url, name, every, releases } => {
             let every = every.map_or(0, |every| every.as_secs().max(1));
-            client.post("/skep/webhooks", &NewWebhook { name: name.clone(), url, every }).await?;
+            client.post("/skep/webhooks", &NewWebhook { name: name.clone(), url, every, releases }).await?;
             println!("{name}");
         }
         Action::Ls => {

@@ -23,7 +23,7 @@ pub struct ForwardFlags {
     #[command(flatten)]
     task: TaskChoice,
     #[command(flatten)]
-    environment: super::project::EnvironmentFlag,
+    stack: super::project::StackFlag,
     /// The service
     service: String,
     /// TCP port of the service's tasks, preceded by the local port if that differs; :PORT picks a free local port
@@ -50,7 +50,7 @@ impl FromStr for Ports {
 }
 
 pub async fn run(mut flags: ForwardFlags, client: &Client) -> anyhow::Result<()> {
-    super::project::qualify_services(client, vec![&mut flags.service], &flags.environment).await?;
+    super::project::qualify_services(client, vec![&mut flags.service], &flags.stack).await?;
     let container = flags.task.container(client, &flags.service).await?;
     // Nothing listens on port 0, so this only asks for the permission.
     let asked = client.hijack(&format!("/containers/{container}/dial?port=0"), Bytes::new()).await;

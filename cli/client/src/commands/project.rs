@@ -24,24 +24,28 @@ pub struct LongEnvironmentFlag {
     /// The environment whose services are meant, such as staging [default: production]
     #[arg(long, global = true, value_name = "NAME", value_parser = environment_name)]
     environment: Option<String>,
+    /// The stack whose services are meant [default: the stack of the Compose file in the current directory]
+    #[arg(long, global = true)]
+    stack: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct StackName {
-    /// The stack [default: the stack of the Compose file in the current directory]
-    stack: Option<String>,
+    /// The stack, as with --stack
+    #[arg(value_name = "STACK")]
+    name: Option<String>,
     #[command(flatten)]
-    environment: EnvironmentFlag,
+    flags: StackFlag,
 }
 
-/// The same as a flag, for commands with other arguments.
-#[derive(Debug, Clone, Args)]
+/// The application that a command means.
+#[derive(Debug, Clone, Default, Args)]
 pub struct StackFlag {
     /// The stack [default: the stack of the Compose file in the current directory]
     #[arg(long)]
-    stack: Option<String>,
+    pub stack: Option<String>,
     #[command(flatten)]
-    environment: EnvironmentFlag,
+    pub environment: EnvironmentFlag,
 }
 
 fn environment_name(text: &str) -> Result<String, &'static str> {
@@ -81,8 +85,8 @@ impl EnvironmentFlag {
 }
 
 impl LongEnvironmentFlag {
-    pub fn get(&self) -> EnvironmentFlag {
-        EnvironmentFlag { environment: self.environment.clone() }
+    pub fn get(&self) -> StackFlag {
+        StackFlag { stack: self.stack.clone(), environment: EnvironmentFlag { environment: self.environment.clone() } }
     }
 
     /// Takes the name of an environment out of `values`, which are those of `-e`, and returns the chosen environment.
@@ -90,14 +94,14 @@ impl LongEnvironmentFlag {
     ///
     /// # Errors
     /// When two environments are named, or a name may be a mistyped environment. The command would run in production.
-    pub async fn take_from(&self, values: &mut Vec<String>, client: &Client) -> anyhow::Result<EnvironmentFlag> {
+    pub async fn take_from(&self, values: &mut Vec<String>, client: &Client) -> anyhow::Result<StackFlag> {
         let mut chosen = self.get();
         for value in std::mem::take(values) {
-            let is_environment = is_environment(client, &value).await?;
+            let is_environment = is_environment(client, self.stack.clone(), &value).await?;
             let own = if value.contains('=') { None } else { std::env::var(&value).ok() };
             match ShortFlag::of(value, is_environment, own)? {
                 ShortFlag::Variable(variable) => values.push(variable),
-                ShortFlag::Environment(name) => chosen.choose(name)?,
+                ShortFlag::Environment(name) => chosen.environment.choose(name)?,
             }
         }
         Ok(chosen)
@@ -129,11 +133,11 @@ impl ShortFlag {
     }
 }
 
-/// Whether the project in the current directory has an environment of that name.
-async fn is_environment(client: &Client, name: &str) -> anyhow::Result<bool> {
+/// Whether the project, by default that in the current directory, has an environment of that name.
+async fn is_environment(client: &Client, project: Option<String>, name: &str) -> anyhow::Result<bool> {
     let Ok(name) = environment_name(name) else { return Ok(false) };
     let environment = EnvironmentFlag { environment: Some(name) };
-    let Ok(stack) = of_directory(&environment) else { return Ok(false) };
+    let Ok(stack) = (StackFlag { stack: project, environment: environment.clone() }).get() else { return Ok(false) };
     if environment.name().is_none() || environment.is_preview() {
         return Ok(true);
     }
@@ -151,35 +155,43 @@ impl StackFlag {
         self.environment.name().is_some()
     }
 
-    pub fn get(self) -> anyhow::Result<String> {
-        StackName { stack: self.stack, environment: self.environment }.get()
+    /// Whether the user has said which stack is meant. Otherwise a name may also mean something outside it.
+    pub fn is_given(&self) -> bool {
+        self.stack.is_some() || self.is_environment()
+    }
+
+    pub fn get(&self) -> anyhow::Result<String> {
+        match (&self.stack, self.environment.own()) {
+            (Some(project), Some(environment)) => Ok(environment.stack(project)),
+            (Some(stack), None) => Ok(stack.clone()),
+            (None, _) => of_directory(&self.environment),
+        }
     }
 }
 
 impl StackName {
-    pub fn of_directory(environment: EnvironmentFlag) -> Self {
-        Self { stack: None, environment }
+    pub fn of(flags: StackFlag) -> Self {
+        Self { name: None, flags }
     }
 
     pub fn get(self) -> anyhow::Result<String> {
-        match (self.stack, self.environment.own()) {
-            (Some(project), Some(environment)) => Ok(environment.stack(&project)),
-            (Some(stack), None) => Ok(stack),
-            (None, _) => of_directory(&self.environment),
+        if let (Some(name), Some(stack)) = (&self.name, &self.flags.stack) {
+            ensure!(name == stack, "both {name} and --stack {stack} name a stack: give one");
         }
+        StackFlag { stack: self.name.or(self.flags.stack), environment: self.flags.environment }.get()
     }
 
     pub fn is_environment(&self) -> bool {
-        self.environment.name().is_some()
+        self.flags.is_environment()
     }
 
-    /// A single number is a revision of the directory's stack, unless a stack has it as its name.
+    /// A single number is a revision, unless a stack has it as its name.
     pub async fn with_revision(self, revision: Option<u64>, client: &Client) -> anyhow::Result<(String, Option<u64>)> {
-        if let (Some(given), None) = (&self.stack, revision)
+        if let (Some(given), None) = (&self.name, revision)
             && let Ok(number) = given.parse()
-            && super::apply::cluster::last_revision(client, given).await?.is_none()
+            && (self.flags.stack.is_some() || super::apply::cluster::last_revision(client, given).await?.is_none())
         {
-            return Ok((of_directory(&self.environment)?, Some(number)));
+            return Ok((self.flags.get()?, Some(number)));
         }
         Ok((self.get()?, revision))
     }
@@ -193,16 +205,12 @@ pub fn of_directory(environment: &EnvironmentFlag) -> anyhow::Result<String> {
     Ok(opened.name)
 }
 
-/// Replaces the file's names of services by those in the cluster. In production, a service that has the given name itself
-/// comes first. In another environment, a name never means a service outside of it.
-pub async fn qualify_services(
-    client: &Client,
-    names: Vec<&mut String>,
-    environment: &EnvironmentFlag,
-) -> anyhow::Result<()> {
-    let stack = match of_directory(environment) {
+/// Replaces the file's names of services by those in the cluster. A service that has the given name itself comes first,
+/// unless the user has named the stack or the environment.
+pub async fn qualify_services(client: &Client, names: Vec<&mut String>, application: &StackFlag) -> anyhow::Result<()> {
+    let stack = match application.get() {
         _ if names.is_empty() => return Ok(()),
-        Err(_) if environment.name().is_none() => return Ok(()),
+        Err(_) if !application.is_given() => return Ok(()),
         stack => stack?,
     };
     // The command itself reports errors.
@@ -211,7 +219,7 @@ pub async fn qualify_services(
         // `scale` has SERVICE=REPLICAS.
         let end = given.find('=').unwrap_or(given.len());
         let qualified = service_name(&stack, key_in(&stack, &given[..end]));
-        if environment.name().is_some() || (!exists(&given[..end]).await && exists(&qualified).await) {
+        if application.is_given() || (!exists(&given[..end]).await && exists(&qualified).await) {
             given.replace_range(..end, &qualified);
         }
     }
@@ -224,13 +232,13 @@ pub fn key_in<'a>(stack: &str, name: &'a str) -> &'a str {
 }
 
 /// The service that a command for containers means by `name`. A container that has exactly this name comes first.
-pub async fn service_for(client: &Client, name: &str, environment: &EnvironmentFlag) -> anyhow::Result<Option<String>> {
-    let stack = match of_directory(environment) {
-        Err(_) if environment.name().is_none() => return Ok(None),
+pub async fn service_for(client: &Client, name: &str, application: &StackFlag) -> anyhow::Result<Option<String>> {
+    let stack = match application.get() {
+        Err(_) if !application.is_given() => return Ok(None),
         stack => stack?,
     };
     let qualified = service_name(&stack, key_in(&stack, name));
-    if environment.name().is_some() {
+    if application.is_given() {
         ensure!(service(client, &qualified).await?.is_some(), "the stack {stack} has no service {name}");
         return Ok(Some(qualified));
     }

@@ -19,7 +19,7 @@ pub struct PruneFlags {
     #[arg(long)]
     filter: Vec<String>,
     /// Do not ask for confirmation
-    #[arg(short, long)]
+    #[arg(short, long, visible_alias = "yes", short_alias = 'y')]
     force: bool,
 }
 

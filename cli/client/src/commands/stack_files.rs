@@ -62,7 +62,7 @@ pub enum FilesAction {
         #[arg(long)]
         empty: bool,
         /// Do not ask
-        #[arg(short, long)]
+        #[arg(short, long, visible_alias = "yes", short_alias = 'y')]
         force: bool,
     },
 }

@@ -4,17 +4,20 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use skep_docker_json::types::extensions::{CreatedToken, NewToken};
-use skep_operations::access::Token;
+use serde_json::Value;
+use skep_docker_json::types::extensions::{CreatedToken, NewToken, RemovedToken};
+use skep_operations::access::{DEVELOPER_PORT, Token};
 use skep_proto::model::role::Role;
+use skep_proto::text::printable;
 
+use super::connection::invitation::{self, Invitation};
 use super::dashboard::session_length;
 use super::each;
 use crate::client::{Client, encode, parse};
 use crate::output::advise;
 use crate::output::table::Table;
 
-/// Create, list and remove tokens, which give other programs limited access
+/// Create, list and remove tokens, which give programs and developers limited access
 #[derive(Debug, Args)]
 pub struct TokenCommand {
     #[command(subcommand)]
@@ -43,6 +46,13 @@ enum Action {
         /// sees nothing else; may be repeated
         #[arg(long, conflicts_with = "role")]
         stack: Vec<String>,
+        /// It is for a person, who may also set variables, open consoles, forward ports and use the dashboard in the
+        /// stacks that match --stack, such as 'shop-*'; prints the line with which that person connects
+        #[arg(long, requires = "stack")]
+        developer: bool,
+        /// HOST:PORT at which the developer reaches a manager; may be repeated [default: port 7443 of all managers]
+        #[arg(long, requires = "developer")]
+        address: Vec<String>,
         /// How long it is valid, such as 12h or 90d [default: until it is removed]
         #[arg(long, value_parser = session_length)]
         valid: Option<Duration>,
@@ -50,7 +60,7 @@ enum Action {
     /// List tokens
     #[command(alias = "list")]
     Ls,
-    /// Remove tokens; they are refused from then on
+    /// Remove tokens, end their sessions, and list the values that they could read
     #[command(alias = "remove")]
     Rm {
         /// Names of tokens
@@ -62,13 +72,16 @@ enum Action {
 pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
     let client = client.clone().with_version(None);
     match command.action {
-        Action::Create { name, role, stack, valid } => {
-            let request = NewToken { name, role, valid: valid.map(|valid| valid.as_secs()), stacks: stack };
+        Action::Create { name, role, stack, developer, address, valid } => {
+            let request = NewToken { name, role, valid: valid.map(|valid| valid.as_secs()), stacks: stack, developer };
             let made: CreatedToken = parse(&client.post("/skep/tokens", &request).await?)?;
             // Such a token would have more rights than were asked for.
             if made.stacks != request.stacks {
                 client.call(Method::DELETE, &format!("/skep/tokens/{}", encode(&request.name)), None).await?;
                 anyhow::bail!("this manager's release cannot limit tokens to stacks: upgrade it");
+            }
+            if developer {
+                return invite(&client, &request.name, made.token, address).await;
             }
             println!("{}", made.token);
             if !made.stacks.is_empty() {
@@ -86,20 +99,39 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
                 at.map_or_else(|| "after the year 9999".into(), |at| format!("{at:.0}"))
             };
             let mut table = Table::new(&["NAME", "ROLE", "CREATED", "EXPIRES"]);
-            for Token { name, role, created, expires, stacks } in tokens {
-                let role = if stacks.is_empty() { role.to_string() } else { format!("stacks:{}", stacks.join(",")) };
+            for Token { name, role, created, expires, stacks, is_developer } in tokens {
+                let kind = if is_developer { "developer" } else { "stacks" };
+                let role = if stacks.is_empty() { role.to_string() } else { format!("{kind}:{}", stacks.join(",")) };
                 table.row([name, role, time(created), expires.map_or_else(|| "never".into(), time)]);
             }
             table.print();
         }
         Action::Rm { names } => {
             each(&names, async |name: &str| {
-                client.call(Method::DELETE, &format!("/skep/tokens/{}", encode(name)), None).await?;
+                let answer = client.call(Method::DELETE, &format!("/skep/tokens/{}", encode(name)), None).await?;
                 println!("{name}");
+                let RemovedToken { readable } =
+                    if answer.is_empty() { RemovedToken::default() } else { parse(&answer)? };
+                for (stack, names) in readable {
+                    eprintln!("{name} could read these values of {stack}: {}", printable(&names.join(", ")));
+                }
                 Ok(())
             })
             .await?;
         }
     }
+    Ok(())
+}
+
+/// Prints the line with which a developer connects. Without `managers`, it has the addresses of all of them.
+async fn invite(client: &Client, name: &str, token: String, mut managers: Vec<String>) -> anyhow::Result<()> {
+    let (swarm, nodes) = tokio::try_join!(client.get::<Value>("/swarm"), client.get::<Vec<Value>>("/nodes"))?;
+    if managers.is_empty() {
+        let hosts = nodes.iter().filter_map(|node| node["ManagerStatus"]["Addr"].as_str()?.rsplit_once(':'));
+        managers = hosts.map(|(host, _)| format!("{host}:{DEVELOPER_PORT}")).collect();
+    }
+    eprintln!("Send this line to {name} as you would a password. It connects to {}.", managers.join(", "));
+    let roots = swarm["TLSInfo"]["TrustRoot"].as_str().unwrap_or_default().to_owned();
+    println!("export {}={}", invitation::VARIABLE, Invitation { managers, roots, token }.encode()?);
     Ok(())
 }

@@ -1,16 +1,50 @@
 //! Checks that an environment stays separate from other stacks. The client cannot check this, because only the cluster
 //! knows those stacks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::model::document::Unreadable;
+use skep_proto::model::document::{Kind, Unreadable};
+use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::environment::EnvironmentRecord;
 use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::revision::Revision;
 use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::{ClientPath, PathKind};
 
 use crate::stack_storage;
 use crate::view::View;
+
+/// For an environment, the stack of its production. Up to 0.6.0, only the `last` revision has recorded that.
+///
+/// # Errors
+/// If the stack's document cannot be read.
+pub fn production_of(state: &View, stack: &str, last: Option<&Revision>) -> Result<Option<String>, Unreadable> {
+    let recorded = state.stack(stack)?.environment.production;
+    if !recorded.is_empty() {
+        return Ok(Some(recorded));
+    }
+    Ok(last.and_then(|last| last.wanted.production()).map(str::to_owned))
+}
+
+/// The stacks of a project other than `own`, each with the names that it shares on purpose.
+pub fn relatives(state: &View, production: &str, own: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let documents = state.documents(&format!("{}{production}-", Kind::Stack.prefix()));
+    // A document that cannot be read is a finding, and must not block other stacks.
+    let stacks = documents.iter().filter_map(|document| document.read::<Stack>().ok());
+    let environments = stacks.filter(|stack| stack.environment.production == production);
+    let mut all: BTreeMap<_, _> = environments.map(|stack| (stack.name, stack.environment.chosen)).collect();
+    all.insert(production.to_owned(), BTreeSet::new());
+    all.remove(own);
+    all
+}
+
+/// The record after an apply. `None` if the request does not say what the stack is.
+pub(super) fn record_after(wanted: &Wanted) -> Option<EnvironmentRecord> {
+    let checkout = wanted.checkout.as_ref()?;
+    let production = wanted.production().unwrap_or_default().to_owned();
+    Some(EnvironmentRecord { production, chosen: checkout.chosen.clone() })
+}
 
 /// Refuses an environment that would be sent the data which production has written into the client's directory. It
 /// needs the mounts as the files have them, so it runs before the storage is resolved.

@@ -46,7 +46,7 @@ use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
 pub use self::change::{ApplyChange, Object, Outdated, Restore, digest, successors};
 use self::effects::{StackTransition, consent};
-pub use self::environments::production_data;
+pub use self::environments::{production_data, production_of, relatives};
 pub use self::facts::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
 pub use self::files::{File, FileContent, files};
 pub use self::history::History;
@@ -101,7 +101,12 @@ pub fn decide(
         return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
     }
     let variables = proposal.earlier_values.cloned().unwrap_or_default();
-    let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone(), variables };
+    let change = StackChange {
+        storage: Some(storage),
+        environment: environments::record_after(wanted),
+        protection: wanted.directives.protection.clone(),
+        variables,
+    };
     if stack.clone().with(change.clone()) != stack {
         changes.insert(0, ApplyChange::new(&wanted.name, Object::Stack(Box::new(change))));
     }

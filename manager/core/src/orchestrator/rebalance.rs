@@ -106,12 +106,17 @@ impl Planner for Rebalancer {
                 Readiness::Never => finished.push(&**service),
             }
         }
-        if is_round_over && !due.is_empty() {
-            let moves = Search::new(state, env.now).moves(&due);
-            if moves.is_empty() {
-                finished.extend(due.iter().map(|movable| movable.service));
-            }
-            plan.groups.extend(moves.iter().filter_map(|found| begin(state, found, env)));
+        if !is_round_over {
+            return plan;
+        }
+        let moves = if due.is_empty() { Vec::new() } else { Search::new(state, env.now).moves(&due) };
+        plan.groups.extend(moves.iter().filter_map(|found| begin(state, found, env)));
+        // A service that lacks room now may get it from these moves, so no request ends yet.
+        if !plan.groups.is_empty() {
+            return plan;
+        }
+        if moves.is_empty() {
+            finished.extend(due.iter().map(|movable| movable.service));
         }
         finished.retain(|service| is_requested_once(service));
         plan.groups.extend(finished.into_iter().map(|service| Group::of(Change::update(&without_label(service)))));

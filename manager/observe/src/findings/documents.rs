@@ -38,6 +38,7 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
 fn consequences(document: &Document) -> (&'static str, &'static str) {
     match Kind::of(document) {
         Some(Kind::AcmeAccount) => ("No certificate is ordered or renewed.", "; skep then registers a new account"),
+        Some(Kind::Activity) => ("`skep changes` may lack a console or a deleted volume.", ""),
         Some(Kind::Applied) => (
             "It holds the Services and network policies of a stack. No change reaches its namespace.",
             ", and apply the stack again",

@@ -39,7 +39,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         in_place::still_starting(service, outputs),
         in_place::find(overview, service, outputs).or_else(|| failing(overview, service, outputs)),
         dependencies::find(overview, service),
-        outage_or_update(outage, stopped_update(overview, service)),
+        outage_or_update(outage, stopped_update(overview, service, outputs)),
         restarting,
         members::crowded(overview, service),
         workloads::failed_job(service),
@@ -76,9 +76,17 @@ fn outage_or_update(outage: Option<Finding>, update: Option<Finding>) -> Option<
 }
 
 /// The newest failed task of a service that is failing, if it ran at all.
-pub fn failed_to_read(service: &ServiceOverview) -> Option<&Task> {
+pub fn failed_to_read(service: &ServiceOverview, now: Timestamp) -> Option<&Task> {
     if let Some(task) = in_place::failing_task(service) {
         return Some(task);
+    }
+    let has_stopped = |state| matches!(state, UpdateState::Paused | UpdateState::RollbackCompleted);
+    if let Some(update) = service.service.update_status.as_ref().filter(|update| has_stopped(update.state))
+        && now.since(update.started_at) < ROLLBACK_SHOWN
+        && let Some(last) =
+            newest_failure(service).filter(|task| task.node.is_some() && task.status.state != TaskState::Rejected)
+    {
+        return Some(last);
     }
     let is_failing = service.slots.iter().any(|slot| slot.condition == Condition::Failing);
     let last = (is_failing || service.condition == Condition::Failing).then(|| newest_failure(service))??;
@@ -272,7 +280,7 @@ pub fn rollback_of_release(overview: &Overview, service: &ServiceOverview) -> Op
         .then(|| Advice::command("Roll the stack back to its previous release", command))
 }
 
-fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+fn stopped_update(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
     let update = service.service.update_status.as_ref()?;
     let name = service.name();
     let (code, outcome, what) = match update.state {
@@ -315,6 +323,7 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
         problem,
         cause,
         advice: vec![advice],
+        output: outputs.get(&service.service.id).cloned().unwrap_or_default(),
         since: update.started_at,
         ..about_service(code, service)
     })

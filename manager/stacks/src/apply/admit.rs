@@ -66,7 +66,7 @@ fn admit(
         let history = revisions.history(state, &request.wanted.name)?;
         values = current::apply(&mut request, &history, state)?;
     }
-    if limit.is_some() {
+    if limit.is_some_and(|limit| !limit.is_developer()) {
         check_unchanged_store(&request)?;
     }
     if limit.is_some() && request.earlier_values.is_none() {
@@ -77,7 +77,7 @@ fn admit(
     Ok(Continue(Admitted { request, revisions, open_images, due_pulls, values }))
 }
 
-/// A replaced value may have leaked, so a limited client must not bring it back.
+/// A replaced value may have leaked, so a client that may not set variables must not bring it back.
 fn check_unchanged_store(request: &Request) -> Result<(), StackError> {
     let names: Vec<_> = request.earlier_values.iter().flat_map(BTreeMap::keys).cloned().collect();
     if names.is_empty() {

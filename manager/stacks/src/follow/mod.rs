@@ -11,6 +11,7 @@ pub mod hook;
 mod planner;
 mod runner;
 mod source;
+mod status;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -25,11 +26,13 @@ use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::rights::Rights;
 
 pub use deployment::{Failure, Head, Order, Report};
-pub use runner::{Deployer, Follower, LookError};
+pub use runner::{Deployer, Follower, LookError, StatusError};
 use skep_control::{ControlPlane, Documents};
 use skep_core::view::View;
 use skep_proto::ControlError;
 pub use source::{AddressError, FollowOption, FollowRequest, MIN_INTERVAL, address};
+pub use status::StatusRequest;
+pub(crate) use status::site;
 
 use crate::StackError;
 use crate::settings::{self, Settings};
@@ -58,6 +61,9 @@ pub struct Following {
     pub current: Option<Deployment>,
     /// The revision that a rollback or another apply has put in place of the last release from git.
     pub replaced_by: Option<u64>,
+    /// Why the newest commit lacks its status in the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status_problem: Option<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -183,6 +189,7 @@ fn shown(state: &View, stack: &str, follow: &Follow) -> Following {
         deploy_key: if ssh_key.0.is_empty() { deploy_key::public(follow, stack) } else { None },
         known_hosts: follow.known_hosts.clone(),
         is_pending,
+        status_problem: follow.source.forge.and(follow.status_problem.clone()),
         unreachable: follow.unreachable.clone(),
         last: follow.last.as_ref().map(without_hash),
         current: follow.current.as_ref().map(without_hash),

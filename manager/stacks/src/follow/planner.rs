@@ -1,8 +1,8 @@
 //! The jobs of followed stacks, and when each is due. Pure.
 //!
-//! Each stack has two jobs, which share nothing but its document. A look reads the repository, and decides which
-//! deployment is current. The other job runs that deployment. Webhooks and requests reach both through the document, so
-//! any manager can receive them.
+//! Each stack has up to three jobs, which share nothing but its document. A look reads the repository, and decides which
+//! deployment is current. Another job runs that deployment, and the third sends its status to the repository. Webhooks
+//! and requests reach the jobs through the document, so any manager can receive them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use skep_control::duties::{AT_ONCE, Runs};
 use skep_core::view::View;
 use skep_proto::digest::Digest;
 use skep_proto::model::document::Kind;
-use skep_proto::model::follow::{Follow, Phase};
+use skep_proto::model::follow::{CommitStatus, Follow, Phase};
 use skep_proto::model::{DocumentId, Timestamp};
 
 use super::deployment;
@@ -19,18 +19,21 @@ use super::verdict::{self, Awaited, Verdict};
 
 /// Pause after a run whose result could not be recorded.
 const RETRY: Duration = Duration::from_secs(2);
+/// Pause after a status that the repository's server has not taken.
+const STATUS_RETRY: Duration = Duration::from_secs(30);
 
 /// The number of the release whose verdict a deployment waits for. A look notes nothing.
 pub type AwaitedRelease = Option<u64>;
 
-/// A change of the source replaces both jobs of a stack, which cancels their runs.
+/// A change of the source replaces all jobs of a stack, which cancels their runs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FollowJob {
     pub stack: String,
     document: DocumentId,
     source: Digest,
-    /// `None` for the look.
+    /// The look has neither of these.
     pub deployment: Option<Attempt>,
+    pub status: Option<CommitStatus>,
 }
 
 /// Identifies a deployment. The number of an abandoned one may be used again.
@@ -54,7 +57,10 @@ pub fn jobs(state: &View) -> BTreeSet<FollowJob> {
         let Ok(follow) = document.read::<Follow>() else { continue };
         let source = Digest::of(&serde_json::to_vec(&follow.source).expect("it was read from JSON"));
         let stack = document.namespace().to_owned();
-        let look = FollowJob { stack, document: document.id, source, deployment: None };
+        let look = FollowJob { stack, document: document.id, source, deployment: None, status: None };
+        if let Some(status) = super::status::unreported(&follow) {
+            jobs.insert(FollowJob { status: Some(status), ..look.clone() });
+        }
         if let Some(attempt) = Attempt::of(&follow) {
             jobs.insert(FollowJob { deployment: Some(attempt), ..look.clone() });
         }
@@ -64,6 +70,9 @@ pub fn jobs(state: &View) -> BTreeSet<FollowJob> {
 }
 
 pub fn due_at(state: &View, job: &FollowJob, runs: Runs<AwaitedRelease>) -> Option<Timestamp> {
+    if job.status.is_some() {
+        return runs.done.is_none().then(|| runs.retry_at(STATUS_RETRY));
+    }
     // A new leader looks at every repository, and continues every deployment.
     let Some(done) = runs.done else { return Some(runs.retry_at(RETRY)) };
     let follow: Follow = state.document(&Follow::path(&job.stack))?.read().ok()?;

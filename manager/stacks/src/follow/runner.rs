@@ -15,12 +15,13 @@ use skep_operations::Backend;
 use skep_operations::documents::change;
 use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
-use skep_proto::model::follow::{Cause, Deployment, Follow, NAME, Phase};
+use skep_proto::model::follow::{Cause, CommitStatus, Deployment, Follow, NAME, Phase};
 use skep_proto::model::stack::previews::PREFIX;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::deployment::{self, Failure, Head, Order, Report};
 use super::planner::{self, Attempt, AwaitedRelease, FollowJob};
+use super::status::{self, StatusRequest};
 use super::verdict::{self, Awaited, Verdict};
 use crate::sealed::Vault;
 use crate::{StackError, previews};
@@ -48,6 +49,19 @@ pub trait Deployer: Send + Sync + 'static {
     /// # Cancel safety
     /// A dropped call ends its builds. An apply that was accepted is the leader's, and continues.
     async fn propose(&self, follow: &Follow, order: Order, reports: mpsc::Sender<Report>) -> Result<(), Failure>;
+
+    /// # Errors
+    /// Why the repository's server has not taken the status.
+    async fn set_status(&self, follow: &Follow, request: StatusRequest) -> Result<(), StatusError>;
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StatusError {
+    #[error("{0}")]
+    Temporary(String),
+    /// Another attempt would get the same answer.
+    #[error("{0}")]
+    Refused(String),
 }
 
 /// Why a repository cannot be read.
@@ -89,6 +103,13 @@ impl Duty for Follower {
 
     async fn run(self: Arc<Self>, job: FollowJob, runs: Runs<AwaitedRelease>) -> Outcome<AwaitedRelease> {
         let stack = job.stack.as_str();
+        if let Some(status) = &job.status {
+            return if self.report(stack, status).await.unwrap_or(false) {
+                Outcome::Done(None)
+            } else {
+                Outcome::Failed
+            };
+        }
         match job.deployment {
             None => match self.look(stack).await {
                 Ok(()) => return Outcome::Done(None),
@@ -121,6 +142,25 @@ impl Follower {
             looked.unwrap_or_else(|error| tracing::warn!(stack, %error, "previews wait for the next look"));
         }
         Ok(())
+    }
+
+    /// Sends a status to the repository, and records the result. Returns false if it is to be sent again.
+    async fn report(&self, stack: &str, status: &CommitStatus) -> Result<bool, ControlError> {
+        let follow = self.update(stack, |follow| follow).await?;
+        let Some(forge) = follow.source.forge else { return Ok(true) };
+        let site = status::site(&self.backend.control()?.state(), stack);
+        let sent = match status::request(&follow, forge, stack, status, site.as_deref()) {
+            Ok(request) => self.deployer.set_status(&follow, request).await,
+            Err(error) => Err(StatusError::Refused(error.to_string())),
+        };
+        let is_final = !matches!(sent, Err(StatusError::Temporary(_)));
+        let problem = sent.err().map(|error| error.to_string());
+        let next = |follow: Follow| {
+            let reported = if is_final { Some(status.clone()) } else { follow.reported };
+            Follow { reported, status_problem: problem.clone(), ..follow }
+        };
+        self.update(stack, next).await?;
+        Ok(is_final)
     }
 
     /// Takes the deployment to its end, or to a release that is still open.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skep_proto::git::{GitAddress, GitScheme};
-use skep_proto::model::follow::{ApplyFlags, Source};
+use skep_proto::model::follow::{ApplyFlags, Forge, Source};
 use skep_proto::model::repository::Confidential;
 
 use crate::settings::SettingsChange;
@@ -37,6 +37,9 @@ pub struct FollowRequest {
     /// As [`Source::environment`]. Once it is set, it stays.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub environment: String,
+    /// As [`Source::forge`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forge: Option<Forge>,
     /// The options that the user did not give, and that stay as they are.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keep: Vec<FollowOption>,
@@ -59,11 +62,20 @@ pub enum FollowOption {
     Certificates,
     SshKey,
     NoBuild,
+    Forge,
 }
 
 /// The source after a request. Credentials are kept only for the same host, and an admin's rights only for the same
 /// repository.
 pub(super) fn changed(old: Option<&Source>, request: &FollowRequest) -> Result<Source, String> {
+    let new = merged(old, request)?;
+    if new.forge.is_some() && new.password.0.is_empty() {
+        return Err("--status needs a token that may write statuses: add --password-stdin".to_owned());
+    }
+    Ok(new)
+}
+
+fn merged(old: Option<&Source>, request: &FollowRequest) -> Result<Source, String> {
     let Some(old) = old else { return source(request.clone()) };
     let mut new = if request.keep.contains(&FollowOption::Url) {
         with_options(&old.url, &old.user, request.clone())?
@@ -94,7 +106,12 @@ pub(super) fn changed(old: Option<&Source>, request: &FollowRequest) -> Result<S
             }
             FollowOption::Certificates if is_same_host => new.certificates.clone_from(&old.certificates),
             FollowOption::SshKey if is_same_host => new.ssh_key = old.ssh_key.clone(),
-            FollowOption::Url | FollowOption::Password | FollowOption::Certificates | FollowOption::SshKey => {}
+            FollowOption::Forge if is_same_host => new.forge = old.forge,
+            FollowOption::Url
+            | FollowOption::Forge
+            | FollowOption::Password
+            | FollowOption::Certificates
+            | FollowOption::SshKey => {}
         }
     }
     Ok(new)
@@ -121,7 +138,17 @@ pub(super) fn source(request: FollowRequest) -> Result<Source, String> {
 /// `url` has no login.
 fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source, String> {
     let FollowRequest {
-        branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment, ..
+        branch,
+        files,
+        interval,
+        is_admin,
+        password,
+        certificates,
+        ssh_key,
+        no_build,
+        environment,
+        forge,
+        ..
     } = request;
     // Beside SSH it is for submodules and Git LFS.
     let parse = || GitAddress::parse(url).map_err(|error| error.to_string());
@@ -151,8 +178,20 @@ fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source,
     let user = user.into();
     let password = Confidential(password);
     let ssh_key = Confidential(ssh_key);
-    let source =
-        Source { url, user, branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment };
+    let source = Source {
+        url,
+        user,
+        branch,
+        files,
+        interval,
+        is_admin,
+        password,
+        certificates,
+        ssh_key,
+        no_build,
+        environment,
+        forge,
+    };
     address(&source).map(|_| source).map_err(|error| error.to_string())
 }
 

@@ -143,7 +143,13 @@ fn a_shared_host_or_volume_is_a_conflict_once_a_stack_has_a_holder() {
     cluster
         .apply("{services: {a: {image: x, volumes: ['data:/v'], x-route: 'http://blog.test/a'}}, volumes: {data: {}}}");
     assert_eq!(conflicts(&cluster.state()), []);
-    let token = TokenRecord { hash: String::new(), role: Role::Viewer, expires: None, stacks: vec![OWN.into()] };
+    let token = TokenRecord {
+        hash: String::new(),
+        role: Role::Viewer,
+        expires: None,
+        is_developer: false,
+        stacks: vec![OWN.into()],
+    };
     cluster.put(&DocumentKind::Token.path("", "ci"), token.content());
     let [found] = &conflicts(&cluster.state())[..] else { panic!("one conflict") };
     assert_eq!((&*found.stack, &*found.what), (OWN, "the host blog.test, which the stack demo has too"));

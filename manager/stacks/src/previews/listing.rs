@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use skep_core::view::View;
 use skep_proto::model::follow::Follow;
-use skep_proto::model::route::Tls;
 use skep_proto::model::stack::previews::{Obstacle, Preview, Previews, Settings, environment_of};
 use skep_proto::model::stack::release::State;
 use skep_proto::model::{ServiceMode, Timestamp};
@@ -99,16 +98,13 @@ fn listed(state: &View, all: &Previews, stack: &str, preview: &Preview) -> Resul
         None => (Phase::Running, None),
     };
     let routes: Vec<_> = services.iter().flat_map(|service| service.spec.forwarded_routes()).collect();
-    let urls = routes.iter().filter(|route| !route.host.is_empty() && !route.host.starts_with('*')).map(|route| {
-        format!("{}://{}{}", if route.tls == Tls::None { "http" } else { "https" }, route.host, route.path)
-    });
     Ok(Listed {
         stack: stack.to_owned(),
         environment: environment_of(stack).unwrap_or(stack).to_owned(),
         branch: preview.branch.clone(),
         phase,
         reason,
-        url: urls.min_by_key(String::len),
+        url: crate::follow::site(state, stack),
         is_open: routes.iter().any(|route| route.basic_auth.is_empty()),
         ends_at: all.ends_at(preview),
     })

@@ -93,6 +93,18 @@ pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
     Ok(renamer.notes.into_iter().chain(apart).chain(pods).collect())
 }
 
+/// Takes the way out from a copy. It has the original's passwords, and would send its mail or charge its customers.
+pub fn close(copy: &mut Point) {
+    for network in copy.wanted.networks.values_mut() {
+        network.internal = true;
+    }
+    for network in copy.wanted.services.values_mut().flat_map(|spec| &mut spec.task.networks) {
+        if network.target == "bridge" {
+            "none".clone_into(&mut network.target);
+        }
+    }
+}
+
 impl Renamer<'_> {
     /// A name from outside the stack cannot meet one of its own.
     fn name(&self, name: &str) -> String {

@@ -37,6 +37,9 @@ impl Restoration {
             point.set_objects(None);
         } else if is_copy {
             notes = copy::rename(&mut point, stack).map_err(failed)?;
+            if !request.has_way_out {
+                copy::close(&mut point);
+            }
         }
         let job = match job.stage {
             Stage::Preparing => decide(job, request, &point, state).map_err(failed)?,

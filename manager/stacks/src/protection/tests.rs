@@ -43,6 +43,19 @@ fn a_point_has_the_content_of_the_version_that_ran() {
 }
 
 #[test]
+fn a_closed_copy_has_only_internal_networks() {
+    let mut cluster = Cluster::new();
+    cluster.apply(SHOP);
+    let mut point = point(&cluster);
+    copy::rename(&mut point, "test").unwrap();
+    copy::close(&mut point);
+    let networks = point.wanted.services.values().flat_map(|spec| &spec.task.networks);
+    let targets: Vec<_> = networks.map(|network| &network.target).collect();
+    assert!(!targets.is_empty());
+    assert!(targets.iter().all(|target| point.wanted.networks[*target].internal), "{targets:?}");
+}
+
+#[test]
 fn a_copy_takes_no_route_port_schedule_or_storage_of_the_original() {
     let mut cluster = Cluster::new();
     cluster.apply(SHOP);

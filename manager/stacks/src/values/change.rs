@@ -88,8 +88,7 @@ pub enum VariablesOutcome {
 }
 
 impl Stacks {
-    /// Stores a change of variables, and releases the services that use them. It checks no limit of a token: only an
-    /// admin may ask for it.
+    /// Stores a change of variables, and releases the services that use them.
     ///
     /// # Errors
     /// When the change is not stored.
@@ -108,6 +107,9 @@ impl Stacks {
     }
 
     async fn store_and_release(&self, stack: &str, request: VariablesRequest) -> Result<VariablesAnswer, StackError> {
+        if let Some(limit) = &self.limit {
+            limit.check_variables(stack, &*self.documents.current_state().await?)?;
+        }
         if request.is_environment {
             self.check_environment(stack).await?;
         }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::records::{
-    ApiSetting, ApplyRecord, ClaimRecord, SealingKey, SessionKey, TokenRecord, Webhook, WorkloadProblem,
+    Activity, ApiSetting, ApplyRecord, ClaimRecord, SealingKey, SessionKey, TokenRecord, Webhook, WorkloadProblem,
 };
 use super::{Document, Stored, Unreadable};
 use crate::model::certificate::{AcmeAccount, CertificateRecord};
@@ -29,6 +29,7 @@ use crate::model::way_in::{HostRecords, WayIn};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     AcmeAccount,
+    Activity,
     Applied,
     Apply,
     Certificate,
@@ -82,8 +83,9 @@ impl Stored for UndoOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::AcmeAccount,
+        Self::Activity,
         Self::Applied,
         Self::Apply,
         Self::Certificate,
@@ -122,6 +124,7 @@ impl Kind {
     pub const fn resource(self) -> &'static str {
         match self {
             Self::AcmeAccount => "acme-accounts.skep",
+            Self::Activity => "activities.skep",
             Self::Applied => "applied.skep",
             Self::Apply => "applies.skep",
             Self::Certificate => "certificates.skep",
@@ -176,6 +179,7 @@ impl Document {
     pub fn check(&self) -> Result<(), Unreadable> {
         match Kind::of(self) {
             Some(Kind::AcmeAccount) => self.read::<AcmeAccount>().map(drop),
+            Some(Kind::Activity) => self.read::<Activity>().map(drop),
             Some(Kind::Applied) => self.read::<AppliedPods>().map(drop),
             Some(Kind::Apply) => self.read::<ApplyRecord>().map(drop),
             Some(Kind::Certificate) => self.read::<CertificateRecord>().map(drop),

@@ -79,6 +79,30 @@ pub struct TokenRecord {
     /// Not empty for a token that is limited to these. Its `hash` then begins with `limited:`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stacks: Vec<String>,
+    /// Its `stacks` are patterns, and its `hash` begins with `developer:`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_developer: bool,
+}
+
+/// Something that a client has done, and that has changed no object of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Activity {
+    pub kind: ActivityKind,
+    /// The name of a service, a container or a volume.
+    pub object: String,
+    pub author: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ActivityKind {
+    Console,
+    PortForward,
+    VolumeRemoval,
+}
+
+impl Stored for Activity {
+    const KIND: Kind = Kind::Activity;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +117,9 @@ pub struct Webhook {
     pub every: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undelivered: Option<Undelivered>,
+    /// For a webhook that also gets finished releases: the last one that it knows, by stack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<BTreeMap<String, String>>,
 }
 
 /// The messages for a webhook do not arrive.

@@ -39,6 +39,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
         for sample in samples(kind) {
             let written = match kind {
                 Kind::AcmeAccount => again::<AcmeAccount>(&sample),
+                Kind::Activity => again::<Activity>(&sample),
                 Kind::Applied => again::<crate::model::kube::applied::AppliedPods>(&sample),
                 Kind::Follow => again::<crate::model::follow::Follow>(&sample),
                 Kind::Logins => again::<crate::model::registry_auth::Logins>(&sample),

@@ -1,5 +1,6 @@
 //! An application: what outlives its services and its releases.
 
+pub mod environment;
 pub mod files;
 pub mod packed;
 pub mod plan;
@@ -15,6 +16,7 @@ pub mod wanted;
 
 use serde::{Deserialize, Serialize};
 
+use self::environment::EnvironmentRecord;
 use self::policy::Policy;
 use self::rights::{PROXY_LABELS, Right, RightKind, Rights};
 use self::storage::StackStorage;
@@ -27,6 +29,9 @@ pub const NAME: &str = "stack";
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stack {
     pub name: String,
+    /// Like the variables, it outlives `stack rm` while the stack has data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub environment: EnvironmentRecord,
     #[serde(default, skip_serializing_if = "is_default")]
     pub storage: StackStorage,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -56,6 +61,8 @@ pub struct Stack {
 #[serde(default)]
 pub struct StackChange {
     pub storage: Option<StackStorage>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub environment: Option<EnvironmentRecord>,
     #[serde(skip_serializing_if = "is_default")]
     pub protection: Option<Policy>,
     #[serde(skip_serializing_if = "is_default")]
@@ -100,6 +107,9 @@ impl Stack {
         for (name, value) in &saved.variables {
             self.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
+        if self.environment.production.is_empty() {
+            self.environment = saved.environment.clone();
+        }
         self.has_foreign_images |= saved.has_foreign_images;
         if self.protection.is_none() {
             self.protection = saved.protection.clone();
@@ -112,6 +122,9 @@ impl Stack {
     pub fn with(mut self, change: StackChange) -> Self {
         if let Some(storage) = change.storage {
             self.storage = storage;
+        }
+        if let Some(environment) = change.environment {
+            self.environment = environment;
         }
         if change.protection.is_some() && change.protection != self.protection_in_file {
             self.protection = change.protection.clone();

@@ -136,6 +136,12 @@ pub struct Restore {
     /// Set if `point` is the name of snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
+    /// The containers of a copy may reach the world outside it, as those of the original do.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_way_out: bool,
+    /// The manager that gets the request sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
 }
 
 /// Snapshots of one moment. With the present services of their stack they are a recovery point for a copy of it.

@@ -11,17 +11,19 @@ mod window;
 use std::collections::BTreeMap;
 
 use maud::{Html, html};
+use skep_observe::overview::Condition;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::finding::{Finding, Object, Subject};
 use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, MissingNode, Origin};
+use skep_proto::model::role::Role;
 use skep_proto::model::traffic::RouteTraffic;
 use skep_proto::quantity::count;
 use skep_stack::Revision;
 use skep_stack::previews::Listing;
 
 use super::services::counts;
-use super::{Context, class, clock, command, overview, when};
+use super::{Context, class, clock, command, overview, stack_link, when};
 use crate::live::piece;
 pub use window::{Choice, Window};
 
@@ -35,6 +37,10 @@ const LINE: usize = 2000;
 /// What managers and nodes have kept of a stack. A part that cannot be had is the text of its error.
 pub struct Past {
     pub stack: String,
+    /// For an environment.
+    pub production: Option<String>,
+    /// For production, the stacks of its environments other than previews.
+    pub environments: Vec<String>,
     pub window: Window,
     pub revisions: Result<Vec<Revision>, String>,
     pub failures: Result<Failures, String>,
@@ -54,7 +60,8 @@ pub struct Logs {
 
 pub fn page(cx: &Context<'_>, past: &Past) -> Html {
     let window = &past.window;
-    let services: Vec<_> = cx.overview().services_of(&past.stack).collect();
+    let mut services: Vec<_> = cx.overview().services_of(&past.stack).collect();
+    services.sort_by_cached_key(|service| cx.condition(service).min(Condition::Running));
     let is_own = |finding: &&Finding| match &finding.subject {
         Subject::Service(name) => services.iter().any(|service| service.name() == name),
         Subject::Cluster | Subject::Node(_) => finding.concerns(&Object::Stack(past.stack.clone())),
@@ -66,8 +73,12 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Html {
     html! {
         (piece("state", &html! { div #state {
             h1 { span.quiet { "Stack " } (past.stack) }
+            (relatives(cx, past))
+            (releases::last(past))
+            @for one in cx.snapshot.findings.iter().filter(is_own) { (overview::finding(cx, one, !one.output.is_empty())) }
             p.links {
                 @if services.is_empty() { "It has no services." }
+                @if services.is_empty() && cx.may(Role::Admin) { a.button href={ "/stacks/" (past.stack) "/backups" } { "Restore…" } }
                 @for service in &services {
                     span { i.cell.(class(cx.condition(service))) {} " " a href={ "/services/" (service.name()) } { (service.short_name()) } " " (counts(service)) }
                 }
@@ -75,7 +86,6 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Html {
             p { (list::addresses(cx, &services)) }
             @if traffic.recent.requests() > 0 { (super::routes::figures(&traffic)) }
             @if let Some(followed) = followed { p { "It follows " code { (followed.follow.source.url) } "." } }
-            @for one in cx.snapshot.findings.iter().filter(is_own) { (overview::finding(cx, one, false)) }
         } }))
         nav.inner aria-label="Time" {
             a href=(window.link_to_earlier()) { "← Earlier" }
@@ -91,6 +101,26 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Html {
         (piece("releases", &releases::section(cx, past)))
         (piece("failures", &failures(past)))
         (piece("logs", &logs(past)))
+    }
+}
+
+/// Which environment the stack is, or which ones it has.
+fn relatives(cx: &Context<'_>, past: &Past) -> Html {
+    let is_preview = cx.overview().previews.contains(&past.stack);
+    html! {
+        @if is_preview || past.production.is_some() {
+            p {
+                @if is_preview { "It is a preview" } @else { "It is an environment" }
+                @if let Some(production) = &past.production { " of " (stack_link(production)) } "."
+            }
+        }
+        @if is_preview && cx.may_deploy() {
+            details {
+                summary { "Remove…" }
+                (form(&past.stack, "end-preview", &html! { button name="preview" value=(past.stack) { "Delete this preview and its data" } }))
+            }
+        }
+        @if !past.environments.is_empty() { p.links { "Environments:" @for one in &past.environments { (stack_link(one)) } } }
     }
 }
 
@@ -170,7 +200,7 @@ fn logs(past: &Past) -> Html {
         .map(|(origin, line)| {
             let task = task_name(&past.stack, origin);
             let text =
-                html! { b title={ "on " (origin.node) } { (task) } span.bad[line.is_stderr] { (plain(&line.text)) } };
+                html! { b title={ "on " (origin.node) } { (task) } span.bad[line.is_stderr] { (marked(&plain(&line.text), &window.choice.q)) } };
             (line.at / 1_000_000, text)
         })
         .collect();
@@ -207,6 +237,24 @@ fn logs_command(Past { stack, window, .. }: &Past) -> String {
     let since = time(window.since);
     let until = time(window.logs_end());
     format!("skep stack logs {} --since {since:.0} --until {until}{grep}", quote(stack))
+}
+
+/// The line with each match of the search highlighted.
+fn marked(line: &str, wanted: &str) -> Html {
+    if wanted.is_empty() {
+        return html! { (line) };
+    }
+    // Lowering only ASCII keeps the positions.
+    let lower = line.to_ascii_lowercase();
+    let starts: Vec<usize> = lower.match_indices(&wanted.to_ascii_lowercase()).map(|(at, _)| at).collect();
+    html! {
+        (line[..starts.first().copied().unwrap_or(line.len())])
+        @for (position, start) in starts.iter().enumerate() {
+            @let end = start + wanted.len();
+            mark { (line[*start..end]) }
+            (line[end..starts.get(position + 1).copied().unwrap_or(line.len())])
+        }
+    }
 }
 
 /// A line without its colours and its end.

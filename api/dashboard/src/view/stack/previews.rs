@@ -1,7 +1,6 @@
 //! The previews of a project, on the page of its production.
 
 use maud::{Html, html};
-use skep_proto::model::role::Role;
 use skep_stack::previews::{Listed, Phase};
 
 use super::{Past, form};
@@ -42,7 +41,7 @@ fn row(cx: &Context<'_>, project: &str, one: &Listed, has_password: bool) -> Htm
             @if has_password && one.is_open { small { "no password until its next deployment" } }
         }
         td data-label="Ends" { (clock(one.ends_at)) }
-        td { @if cx.may(Role::Admin) && one.phase != Phase::Ending {
+        td { @if cx.may_deploy() && one.phase != Phase::Ending {
             details {
                 summary { "Remove…" }
                 (form(project, "end-preview", &html! { button name="preview" value=(one.stack) { "Delete " (one.environment) " and its data" } }))

@@ -6,7 +6,6 @@ use maud::{Html, html};
 use skep_docker_json::as_json::AsJson;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
-use skep_proto::model::role::Role;
 use skep_proto::model::stack::release::State;
 use skep_proto::quantity::count;
 use skep_stack::Revision;
@@ -30,6 +29,14 @@ pub fn title(revision: &Revision) -> String {
     format!("Release {}{}", revision.number, author.unwrap_or_default())
 }
 
+/// The last release, unless it has succeeded.
+pub fn last(past: &Past) -> Html {
+    let last = past.revisions.iter().flatten().next_back();
+    html! { @if let Some(last) = last.filter(|last| last.failed || last.state == Some(State::Running)) {
+        p.error[last.failed] { a href="#releases" { (title(last)) } ": " (last.status()) "." }
+    } }
+}
+
 pub fn section(cx: &Context<'_>, past: &Past) -> Html {
     html! {
         section #releases {
@@ -46,7 +53,8 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Html {
 fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Html {
     let revision = &all[index];
     let is_last = index + 1 == all.len();
-    let is_current = is_last && !revision.is_partly_replaced;
+    let is_whole = revision.wanted.services.keys().all(|name| cx.overview().service(name).is_some());
+    let is_current = is_last && !revision.is_partly_replaced && is_whole;
     let look = if revision.failed {
         "bad"
     } else if revision.state == Some(State::Running) {
@@ -76,7 +84,7 @@ fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Html {
             p.links {
                 a href=(past.window.link_to_logs(time(revision).0 + 60_000)) { "Logs of its first minute" }
                 @if !is_current {
-                    @if cx.may(Role::Admin) { a.button href={ "/stacks/" (past.stack) "/rollback/" (revision.number) } { "Roll back to it…" } }
+                    @if cx.may_deploy() { a.button href={ "/stacks/" (past.stack) "/rollback/" (revision.number) } { "Roll back to it…" } }
                     (command(&rollback_command(&past.stack, revision.number)))
                 }
             }

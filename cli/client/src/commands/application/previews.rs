@@ -78,7 +78,7 @@ struct SetFlags {
     /// Read a password from standard input; visitors then sign in as the user `preview`
     #[arg(long)]
     password_stdin: bool,
-    /// Ask for no password
+    /// Ask for no password; without this, `--data` generates one
     #[arg(long, conflicts_with = "password_stdin")]
     no_password: bool,
 }
@@ -97,11 +97,22 @@ pub async fn run(command: PreviewCommand, client: &Client) -> anyhow::Result<()>
         Action::Ls { json: true } => println!("{}", serde_json::to_string_pretty(&list(client, &project).await?)?),
         Action::Ls { json: false } => print(&project, &list(client, &project).await?),
         Action::Set(flags) => {
-            let change = flags.change(&project)?;
+            let mut change = flags.change(&project)?;
+            let mut generated = None;
+            // Whoever guesses a preview's address would see the copied data.
+            if change.copies_data == Some(true) && change.users.is_none() && !list(client, &project).await?.has_password
+            {
+                let password = hex::encode(rand::random::<[u8; 12]>());
+                change.users = Some(Confidential(users_with(&password)?));
+                generated = Some(password);
+            }
             ensure!(change != PreviewsChange::default(), "name a setting, such as --branches '*'");
             client.post(&path(&project), &change).await?;
             let listing = list(client, &project).await?;
             print(&project, &listing);
+            if let Some(password) = generated {
+                println!("Visitors of new previews sign in as `{USER}` with the password {password}");
+            }
             if listing.previews.is_empty() && cluster::last_revision(client, &project).await?.is_none() {
                 eprintln!("warning: the cluster has no stack {project}; previews of other projects are not affected");
             }
@@ -181,6 +192,10 @@ fn read_users() -> anyhow::Result<String> {
     std::io::stdin().read_to_string(&mut text).context("reading the password")?;
     let password = text.trim_end_matches(['\r', '\n']);
     ensure!((1..=72).contains(&password.len()), "standard input needs a password of 1 to 72 bytes");
+    users_with(password)
+}
+
+fn users_with(password: &str) -> anyhow::Result<String> {
     Ok(format!("{USER}:{}\n", bcrypt::hash_with_salt(password, BCRYPT_COST, rand::random())?))
 }
 

@@ -9,7 +9,7 @@ use skep_core::exposure::Exposure;
 use skep_docker_json::types::service::Service;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Finding, Object};
+use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::history::LoadHistory;
 use skep_proto::model::top::Top;
 use skep_proto::reference::without_digest;
@@ -43,8 +43,8 @@ pub async fn run(name: &str, client: &Client) -> anyhow::Result<ExitCode> {
     lines.extend(table(name, &services, top.as_ref()).render().lines().map(|line| line.trim_end().to_owned()));
     lines.extend(exposure.iter().flat_map(|own| protection(own, Timestamp(now.as_millisecond().unsigned_abs()))));
     lines.extend(slowest(name, client, now).await);
-    let findings: Vec<_> =
-        top.iter().flat_map(|top| &top.findings).filter(|one| concerns(one, name, &services)).collect();
+    let is_own = |one: &&Finding| concerns(one, name, &services) || exposure.iter().any(|own| fills_disk_of(one, own));
+    let findings: Vec<_> = top.iter().flat_map(|top| &top.findings).filter(is_own).collect();
     lines.extend(findings.first().map(|_| String::new()));
     lines.extend(findings.iter().flat_map(|one| doctor::finding(one)));
     lines.iter().for_each(|line| println!("{}", printable(line)));
@@ -114,6 +114,13 @@ fn protection(exposure: &Exposure, now: Timestamp) -> Vec<String> {
     }
     let text = if data.is_empty() { String::new() } else { format!("\n{}", table.render()) };
     text.lines().map(|line| line.trim_end().to_owned()).collect()
+}
+
+/// Whether the finding is about a disk that has the stack's data, and that is full or nearly so.
+fn fills_disk_of(finding: &Finding, exposure: &Exposure) -> bool {
+    let has_data = |object: &Object| exposure.data.iter().any(|one| *object == Object::Node(one.node.clone()));
+    matches!(finding.code, Code::NodeStorageLow | Code::NodeInodesLow)
+        && [&finding.object].into_iter().chain(&finding.affected).any(has_data)
 }
 
 fn concerns(finding: &Finding, stack: &str, services: &[Service]) -> bool {

@@ -46,7 +46,9 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
             eprintln!("building {} for {keys}", images[0]);
         }
         let mut output = Folded::new(std::io::stderr());
-        let built = build::build(flags(&stack.name, &build, &images[0], is_quiet), client, &mut output).await;
+        let left_out = super::production_files::of(stack.checkout.as_ref());
+        let flags = BuildFlags { left_out, ..flags(&stack.name, &build, &images[0], is_quiet) };
+        let built = build::build(flags, client, &mut output).await;
         let cached = output.finish()?;
         if built.with_context(|| format!("building the image of {keys}"))?.code != ExitCode::SUCCESS {
             bail!("the image of {keys} was not built; nothing was changed");
@@ -86,9 +88,7 @@ pub fn check_sources(stack: &Stack, last: Option<&Revision>) -> anyhow::Result<(
 
 /// An environment builds its images under names of its own, so that production's tags keep their meaning.
 pub fn keep_apart(stack: &mut Stack) {
-    if stack.kept.as_ref().is_some_and(|sources| sources.environment.is_some()) {
-        stack.use_default_image_names(|build| missing_source(build).is_none());
-    }
+    stack.use_default_image_names(|build| missing_source(build).is_none());
 }
 
 /// The note of a plan for which nothing was built.
@@ -170,6 +170,7 @@ pub fn flags(stack: &str, build: &ImageBuild, image: &str, is_quiet: bool) -> Bu
         target: text(&build.target),
         path: build.context.clone(),
         stack: Some(stack.to_owned()),
+        contexts: build.contexts.clone(),
         ..BuildFlags::default()
     }
 }

@@ -48,10 +48,12 @@ pub fn missing_files(last: &Wanted, directory: &str) -> BTreeSet<String> {
     files
 }
 
-/// Says that the files are those of an environment. The manager then keeps it out of production's folders.
-pub async fn name_production(stack: &mut Stack, production: String, client: &Client) -> anyhow::Result<()> {
-    let Some(checkout) = &mut stack.checkout else { return Ok(()) };
-    checkout.production = Some(production);
+/// Only a manager of this release keeps an environment out of production's folders.
+pub async fn check_environment(stack: &mut Stack, client: &Client) -> anyhow::Result<()> {
+    let Some(checkout) = stack.checkout.as_mut().filter(|checkout| checkout.production.is_some()) else {
+        return Ok(());
+    };
+    super::production_files::keep_private(checkout);
     if checkout.identity.is_some() && client.is_daemon_earlier().await? {
         bail!(
             "this machine's daemon runs an earlier release, which would mount production's folders in {}; nothing \

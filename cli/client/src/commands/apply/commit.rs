@@ -48,6 +48,7 @@ async fn propose(order: Order, client: &Client) -> anyhow::Result<()> {
         InputFlags::of_repository(&name, &environment, files.into_iter().map(PathBuf::from).collect(), vault);
     inputs.import = flags.import;
     inputs.pull = flags.pull;
+    inputs.commit = Some(commit.id.clone());
     let how = How::of_flags(flags.force, flags.prune, flags.no_prune);
     let (mut stack, last) = super::read(&inputs, client, how, Reading::ForApply { is_quiet: true }).await?;
     report(Report::Warnings(stack.warnings.clone()));

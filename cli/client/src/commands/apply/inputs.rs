@@ -54,6 +54,9 @@ pub struct InputFlags {
     is_swarm: bool,
     #[arg(skip)]
     vault: Option<Vault>,
+    /// The id of the commit that a deployment from git reads.
+    #[arg(skip)]
+    pub(super) commit: Option<String>,
 }
 
 /// Limit for all files together, in bytes.
@@ -175,6 +178,16 @@ impl InputFlags {
         Self { file, stack, environment, vault: Some(vault), ..Self::default() }
     }
 
+    /// The flags with `-e`, if these name the stack of an environment without it. `last` is that stack's last release.
+    pub(super) fn for_environment_of(&self, last: &Sources) -> Option<Self> {
+        let name = last.environment.as_ref()?.name.clone();
+        if self.is_swarm || self.environment.name().is_some() {
+            return None;
+        }
+        let environment = EnvironmentFlag { environment: Some(name) };
+        Some(Self { stack: Some(last.project.clone()), environment, ..self.clone() })
+    }
+
     /// No node has the files of a repository.
     pub(super) fn is_of_repository(&self) -> bool {
         self.vault.is_some()
@@ -274,7 +287,7 @@ impl InputFlags {
         let first = inputs.first().context("there is no file to apply")?;
         let environment = self.environment();
         let has_override = self.own_file(&self.shared()?).is_some();
-        let options = Options {
+        let mut options = Options {
             stack: self.stack.clone(),
             directory: first.directory.clone(),
             folders: directories,
@@ -286,6 +299,7 @@ impl InputFlags {
             own_environment: self.environment.name().map(|name| Environment { name: name.to_owned(), has_override }),
             ..Options::default()
         };
+        self.add_commit(&inputs, &mut options);
         let disk = self.disk(&options.directory);
         Ok(InputFiles { inputs, options, disk })
     }

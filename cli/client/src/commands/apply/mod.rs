@@ -14,7 +14,7 @@ pub mod for_run;
 pub mod hints;
 mod inputs;
 mod interrupt;
-mod production_dotenv;
+mod production_files;
 mod wait;
 mod watch;
 
@@ -266,7 +266,11 @@ async fn read(
             Err(error) if is_forbidden(&error) => return Err(error),
             Err(error) => Err(error),
             Ok((last, values)) => {
-                given.complete(values, last.as_ref().and_then(|last| last.wanted.sources.as_deref()));
+                let sources = last.as_ref().and_then(|last| last.wanted.sources.as_deref());
+                if let Some(inputs) = sources.and_then(|sources| inputs.for_environment_of(sources)) {
+                    return Box::pin(read(&inputs, client, how, reading)).await;
+                }
+                given.complete(values, sources);
                 Ok(last)
             }
         };
@@ -294,10 +298,8 @@ async fn read(
             checkout.missing_files = checkout::missing_files(&last.wanted, &checkout.directory);
         }
     }
-    if let Some(production) = given.production(&stack.name)
-        && !inputs.is_of_repository()
-    {
-        checkout::name_production(&mut stack, production, client).await?;
+    if !inputs.is_of_repository() {
+        checkout::check_environment(&mut stack, client).await?;
     }
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
         stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);
@@ -322,10 +324,12 @@ async fn build_and_apply(
     source: String,
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
-    production_dotenv::check(&stack, !command.no_build)?;
     let offers = command.files.offers(stack.checkout.as_ref())?;
     if !command.no_build {
         builds::check_sources(&stack, last.as_ref())?;
+        for note in production_files::notes(&stack)? {
+            eprintln!("note: {note}");
+        }
         builds::keep_apart(&mut stack);
         builds::run(client, &mut stack, command.how.quiet).await?;
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub struct Prepared {
 }
 
 /// Begins to read the context. `file` is that of `--file`, `inline` the text of a Dockerfile in its place.
-pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>) -> anyhow::Result<Prepared> {
+pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>, left_out: &[PathBuf]) -> anyhow::Result<Prepared> {
     let dockerfile = file.unwrap_or_default().to_owned();
     if path == "-" {
         ensure!(file != Some("-"), "invalid argument: can't use stdin for both build context and dockerfile");
@@ -74,7 +74,7 @@ pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>) -> anyhow::
             name.to_owned()
         }
     };
-    let ignore = ignored(&folder, &dockerfile)?;
+    let ignore = ignored_with(&folder, &dockerfile, left_out)?;
     // The daemon takes both out again if they are excluded.
     let kept = vec![dockerfile.clone(), ".dockerignore".to_owned()];
     let packed = produce(move |out| {
@@ -87,17 +87,28 @@ pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>) -> anyhow::
 
 /// The patterns of the Dockerfile's own ignore file, else of the folder's.
 pub fn ignored(folder: &Path, dockerfile: &str) -> anyhow::Result<Ignore> {
+    ignored_with(folder, dockerfile, &[])
+}
+
+fn ignored_with(folder: &Path, dockerfile: &str, left_out: &[PathBuf]) -> anyhow::Result<Ignore> {
+    let own = patterns_of(left_out, folder);
     for name in [format!("{dockerfile}.dockerignore"), ".dockerignore".to_owned()] {
         match fs::read(folder.join(&name)) {
             Ok(content) => {
                 let text = decode(&content).context(name.clone())?;
-                return Ignore::new(&Ignore::lines(&text)).context(name);
+                return Ignore::new(&[Ignore::lines(&text), own].concat()).context(name);
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).context(name),
         }
     }
-    Ok(Ignore::default())
+    Ok(Ignore::new(&own)?)
+}
+
+/// The patterns that exclude those of the files which are in the folder.
+pub fn patterns_of(files: &[PathBuf], folder: &Path) -> Vec<String> {
+    let inside = files.iter().filter_map(|file| file.strip_prefix(folder).ok()).filter(|path| !path.is_empty());
+    inside.map(|path| Ignore::literal(&path.to_string_lossy())).collect()
 }
 
 /// Standard input: an archive, compressed or not, or the text of a Dockerfile.

@@ -17,7 +17,7 @@ use super::pairs;
 use super::service::values::{bytes, ulimit};
 use crate::client::{Client, credentials, encode};
 
-pub use context::ignored;
+pub use context::{ignored, patterns_of};
 pub use follow::Outcome;
 pub use prune::{BuilderCommand, run_builder};
 
@@ -111,6 +111,12 @@ pub struct BuildFlags {
     /// The stack whose stored logins the build gets
     #[arg(skip)]
     pub stack: Option<String>,
+    /// Images that take the place of those which the Dockerfile names
+    #[arg(skip)]
+    pub contexts: std::collections::BTreeMap<String, String>,
+    /// Files that are left out of the context, by their absolute paths
+    #[arg(skip)]
+    pub left_out: Vec<PathBuf>,
 }
 
 pub async fn run(flags: BuildFlags, client: &Client) -> anyhow::Result<ExitCode> {
@@ -122,7 +128,7 @@ pub async fn run(flags: BuildFlags, client: &Client) -> anyhow::Result<ExitCode>
 /// # Errors
 /// When the context cannot be read, or the daemon refuses the build.
 pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<Outcome> {
-    let prepared = context::prepare(&flags.path, flags.file.as_deref(), flags.inline.as_deref())?;
+    let prepared = context::prepare(&flags.path, flags.file.as_deref(), flags.inline.as_deref(), &flags.left_out)?;
     let context::Prepared { dockerfile, remote, body } = prepared;
     let mut query = query(&flags)?;
     query.push(("dockerfile", dockerfile));
@@ -176,6 +182,9 @@ fn query(flags: &BuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
     ];
     if !flags.cache_from.is_empty() {
         query.push(("cachefrom", json!(flags.cache_from).to_string()));
+    }
+    if !flags.contexts.is_empty() {
+        query.push(("contexts", json!(flags.contexts).to_string()));
     }
     if !flags.ulimit.is_empty() {
         let limits = flags.ulimit.iter().map(|text| ulimit(text)).collect::<anyhow::Result<Vec<_>>>()?;

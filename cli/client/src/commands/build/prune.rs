@@ -31,7 +31,7 @@ struct PruneFlags {
     #[arg(long)]
     filter: Vec<String>,
     /// Do not ask
-    #[arg(short, long)]
+    #[arg(short, long, visible_alias = "yes", short_alias = 'y')]
     force: bool,
     /// Keep the most recently used records, up to this size
     #[arg(long)]

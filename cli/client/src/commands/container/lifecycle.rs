@@ -5,7 +5,7 @@ use http::Method;
 
 use super::attach::ExitWaiter;
 use crate::client::{Client, encode, is_not_found};
-use crate::commands::project::{self, EnvironmentFlag};
+use crate::commands::project::{self, StackFlag};
 use crate::commands::{application, each};
 
 /// Containers, by name or id.
@@ -30,7 +30,7 @@ pub struct RestartFlags {
     #[command(flatten)]
     how: StopOptions,
     #[command(flatten)]
-    environment: EnvironmentFlag,
+    stack: StackFlag,
     /// Containers, or services of the Compose file here; a service's tasks are replaced as in a release [default: all
     /// running services of the file]
     names: Vec<String>,
@@ -108,14 +108,14 @@ pub async fn stop(flags: StopFlags, verb: &str, client: &Client) -> anyhow::Resu
 }
 
 pub async fn restart(flags: RestartFlags, client: &Client) -> anyhow::Result<()> {
-    let RestartFlags { how, environment, names } = flags;
+    let RestartFlags { how, stack, names } = flags;
     let mut services = Vec::new();
     let mut containers = Vec::new();
     if names.is_empty() {
-        services = application::running_services(client, &project::of_directory(&environment)?).await?;
+        services = application::running_services(client, &stack.get()?).await?;
     }
     for name in names {
-        match project::service_for(client, &name, &environment).await? {
+        match project::service_for(client, &name, &stack).await? {
             Some(service) => services.push(service),
             None => containers.push(name),
         }

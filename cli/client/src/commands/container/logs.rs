@@ -9,7 +9,7 @@ use skep_proto::units::{parse_signed_duration, parse_typed_duration};
 
 use crate::client::{Client, encode, output, whole};
 use crate::commands::history::logs::StackLogsFlags;
-use crate::commands::project::{self, EnvironmentFlag, StackName};
+use crate::commands::project::{self, StackFlag, StackName};
 use crate::commands::service::logs::LogsFlags;
 use crate::commands::{history, service};
 
@@ -41,8 +41,11 @@ pub struct LogsCommand {
     /// Only lines before a time, or before a relative time like 42m
     #[arg(long, default_value = "")]
     until: String,
+    /// Only lines that match a regular expression; (?i) before it ignores case
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true, conflicts_with = "details")]
+    grep: Option<String>,
     #[command(flatten)]
-    environment: EnvironmentFlag,
+    stack: StackFlag,
     /// A container, or a service of the Compose file here [default: all its services]
     #[arg(value_name = "NAME")]
     container: Option<String>,
@@ -68,15 +71,15 @@ impl LogFlags {
 }
 
 pub async fn run(command: LogsCommand, client: &Client) -> anyhow::Result<()> {
-    let LogsCommand { flags, until, environment, container } = command;
+    let LogsCommand { flags, until, grep, stack, container } = command;
     let Some(container) = container else {
         ensure!(!flags.details, "--details needs the name of a container or a service");
-        return history::logs::run(StackLogsFlags::new(StackName::of_directory(environment), flags, until), client)
-            .await;
+        return history::logs::run(StackLogsFlags::new(StackName::of(stack), flags, until, grep), client).await;
     };
-    if let Some(service) = project::service_for(client, &container, &environment).await? {
-        return service::logs::run(LogsFlags::new(service, flags, until), client).await;
+    if let Some(service) = project::service_for(client, &container, &stack).await? {
+        return service::logs::run(LogsFlags::new(service, flags, until, grep), client).await;
     }
+    ensure!(grep.is_none(), "--grep searches the logs of services, and {container} is none of this application");
     let query = flags.query(&until, flags.details)?;
     let path = format!("/containers/{}/logs?{query}", encode(&container));
     output::print(client.open(Method::GET, &path, &[], whole(Bytes::new())).await?).await

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use http::Method;
-use skep_proto::model::follow::ApplyFlags;
+use skep_proto::model::follow::{ApplyFlags, Forge};
 use skep_proto::units::parse_typed_duration;
 use skep_stack::follow::hook::signing_token;
 use skep_stack::follow::{FollowOption, FollowRequest, Followed, Following};
@@ -78,6 +78,9 @@ pub struct FollowFlags {
     /// Read a password or token for HTTPS from standard input
     #[arg(long)]
     password_stdin: bool,
+    /// Give each commit a status in the repository, with the token of --password-stdin [default: none]
+    #[arg(long, value_enum)]
+    status: Option<StatusApi>,
     /// File with the CA certificates that verify the HTTPS server
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
@@ -89,6 +92,15 @@ pub struct FollowFlags {
     ssh_key: Option<PathBuf>,
     #[command(flatten)]
     deploy: DeployFlags,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum StatusApi {
+    Github,
+    Gitlab,
+    /// Also Forgejo
+    Gitea,
+    None,
 }
 
 pub async fn run(action: FollowAction, client: &Client) -> anyhow::Result<()> {
@@ -140,6 +152,12 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
         ssh_key: read(flags.ssh_key)?,
         no_build: flags.no_build.unwrap_or_default(),
         environment: flags.environment.name().unwrap_or_default().to_owned(),
+        forge: match flags.status {
+            Some(StatusApi::Github) => Some(Forge::GitHub),
+            Some(StatusApi::Gitlab) => Some(Forge::GitLab),
+            Some(StatusApi::Gitea) => Some(Forge::Gitea),
+            Some(StatusApi::None) | None => None,
+        },
         keep,
         settings: flags.deploy.settings()?,
         flags: Some(flags.deploy.once()?).filter(|once| *once != ApplyFlags::default()),
@@ -170,6 +188,7 @@ impl FollowFlags {
             (FollowOption::Certificates, self.ca_file.is_none()),
             (FollowOption::SshKey, self.ssh_key.is_none()),
             (FollowOption::NoBuild, self.no_build.is_none()),
+            (FollowOption::Forge, self.status.is_none()),
         ];
         all.into_iter().filter_map(|(option, is_missing)| is_missing.then_some(option)).collect()
     }

@@ -34,6 +34,7 @@ pub fn one(one: &Following) {
         ("Server keys", one.known_hosts.clone()),
         ("Commit", newest(one).map(commit).unwrap_or_default()),
         ("Status", status(one)),
+        ("Unreported", one.status_problem.clone().unwrap_or_default()),
         ("Unreachable", one.unreachable.clone().unwrap_or_default()),
     ];
     if let Some(newest) = newest(one) {

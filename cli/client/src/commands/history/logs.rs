@@ -41,9 +41,9 @@ pub struct StackLogsFlags {
 }
 
 impl StackLogsFlags {
-    pub fn new(stack: StackName, lines: LogFlags, until: String) -> Self {
+    pub fn new(stack: StackName, lines: LogFlags, until: String, grep: Option<String>) -> Self {
         let LogFlags { follow, since, tail, timestamps, .. } = lines;
-        Self { times: TimeFlags { since, until }, grep: None, follow, tail, timestamps, raw: false, stack }
+        Self { times: TimeFlags { since, until }, grep, follow, tail, timestamps, raw: false, stack }
     }
 }
 

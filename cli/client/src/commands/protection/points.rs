@@ -68,6 +68,9 @@ pub struct RestoreFlags {
     /// Restore as a copy with this name, without routes, ports and schedules; replaces any stack of this name
     #[arg(long = "as", value_name = "STACK")]
     into: Option<String>,
+    /// Let the copy's containers reach the internet and the nodes; they have the original's passwords
+    #[arg(long, requires = "into")]
+    way_out: bool,
     /// Restore only this storage, by its name in the file, and keep the release; may be repeated
     #[arg(long, value_name = "STORAGE", conflicts_with = "into")]
     path: Vec<String>,
@@ -191,6 +194,7 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
     let work = Work::Restore(Restore {
         paths: flags.path.into_iter().collect(),
         node_is_off: flags.node_is_off,
+        has_way_out: flags.way_out,
         accepted_losses: flags.accept_loss.into_iter().collect(),
         ..plan.restore
     });

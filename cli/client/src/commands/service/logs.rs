@@ -58,8 +58,8 @@ pub struct LogsFlags {
 }
 
 impl LogsFlags {
-    pub fn new(service: String, lines: LogFlags, until: String) -> Self {
-        Self { lines, until, grep: None, no_resolve: false, no_task_ids: false, no_trunc: false, raw: false, service }
+    pub fn new(service: String, lines: LogFlags, until: String, grep: Option<String>) -> Self {
+        Self { lines, until, grep, no_resolve: false, no_task_ids: false, no_trunc: false, raw: false, service }
     }
 }
 

@@ -188,11 +188,11 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<Exi
         command.environment.get()
     };
     let takes_whole_names = matches!(action, Action::Create(_) | Action::Ls { .. } | Action::Rm { .. });
-    anyhow::ensure!(environment.name().is_none() || !takes_whole_names, "this command takes no --environment");
+    anyhow::ensure!(!environment.is_given() || !takes_whole_names, "this command takes no --environment or --stack");
     let edits = match &action {
-        Action::Run(flags) if !flags.deployed => {
+        Action::Run(flags) if !flags.deployed && environment.stack.is_none() => {
             let key = flags.service_and_command.first().map_or("", String::as_str);
-            super::apply::for_run::prepare(client, key, &environment).await?
+            super::apply::for_run::prepare(client, key, &environment.environment).await?
         }
         _ => Default::default(),
     };

@@ -83,7 +83,7 @@ pub(super) fn handovers(change: &StackTransition<'_>) -> Vec<Loss> {
 /// The storage of other stacks that an environment would begin to use.
 pub(super) fn of_other_stacks(change: &StackTransition<'_>) -> Result<Vec<Loss>, Unreadable> {
     let StackTransition { wanted, state, .. } = *change;
-    let Some(environment) = wanted.environment() else { return Ok(Vec::new()) };
+    let Some(production) = wanted.production() else { return Ok(Vec::new()) };
     let known = stack_storage::known(state, &wanted.name)?.entries;
     let others = stack_storage::of_others(state, &wanted.name);
     let mut losses = Vec::new();
@@ -93,7 +93,8 @@ pub(super) fn of_other_stacks(change: &StackTransition<'_>) -> Result<Vec<Loss>,
             let text = format!(
                 "{} has the data of another stack, and both would use it: give {} its own storage, by changing the \
                  variable or file that names it",
-                storage.name, environment.name
+                storage.name,
+                wanted.name.trim_prefix(production).trim_prefix('-')
             );
             losses.push(Loss::new(LossKind::Data, &storage.name, &storage.name, text));
         }

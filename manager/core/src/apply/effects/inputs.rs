@@ -65,20 +65,6 @@ pub(super) fn other_files(change: &StackTransition<'_>) -> Vec<Loss> {
     vec![Loss::new(LossKind::Value, FILES, service, text)]
 }
 
-/// An ordinary stack has the name that an environment would get.
-pub(super) fn other_stack(change: &StackTransition<'_>) -> Vec<Loss> {
-    let (Some(environment), Some(last)) = (change.wanted.environment(), change.history.last()) else {
-        return Vec::new();
-    };
-    if last.wanted.environment().is_some() {
-        return Vec::new();
-    }
-    let stack = &change.wanted.name;
-    let name = &environment.name;
-    let text = format!("the stack {stack} exists, and is no environment: it would become the environment {name}");
-    vec![Loss::new(LossKind::Service, stack, stack, text)]
-}
-
 /// Whether `--env-file` names other files. The usual cause is staging's file without a stack for staging.
 pub(super) fn has_other_env_files(last: &Sources, now: &Sources) -> bool {
     let names = |sources: &Sources| {

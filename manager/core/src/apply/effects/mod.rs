@@ -10,6 +10,7 @@
 //! | `data` | a service loses its storage, or storage gets a second writer |
 //! | `values` | a variable or a secret is lost or replaced |
 //! | `inputs` | the services would be made from other files |
+//! | `environments` | a stack would share something with another environment, or become one |
 //! | `exposure` | a guard disappears, or a port opens |
 //! | `serving` | a route, a port or the name of a service no longer answers |
 //!
@@ -17,6 +18,7 @@
 
 pub(super) mod consent;
 mod data;
+mod environments;
 mod exposure;
 mod hosts;
 mod inputs;
@@ -129,7 +131,8 @@ pub(crate) fn of_service_rollback(
 pub(super) fn of(change: &StackTransition<'_>) -> Result<Vec<Effect>, Unreadable> {
     let found = [
         (AskedBy::Nothing, inputs::other_files(change)),
-        (AskedBy::Nothing, inputs::other_stack(change)),
+        (AskedBy::Nothing, environments::other_stack(change)?),
+        (AskedBy::Nothing, environments::shared(change)),
         (AskedBy::Nothing, change.remarks.losses.clone()),
         (AskedBy::Nothing, data::handovers(change)),
         (AskedBy::Nothing, data::of_other_stacks(change)?),

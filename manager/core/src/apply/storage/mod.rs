@@ -57,6 +57,7 @@ pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &View, facts: &Fac
     let mut project = Project { last, ..Project::of(wanted, checkout, state, facts) };
     project.name_anonymous_volumes();
     project.inherit_mounts();
+    project.disown_found_volumes();
     project.forget_missing_paths();
     project.add_import_sources();
     project.adopt_storage();

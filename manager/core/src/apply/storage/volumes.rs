@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::labels::PER_NODE_LABEL;
+use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Driver, Mount, MountKind};
 use skep_proto::model::service_storage::is_spread;
-use skep_proto::model::stack::storage::SLOT;
+use skep_proto::model::stack::storage::{Origin, SLOT};
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use super::{Project, Shared, Tie, constraints};
@@ -20,6 +20,24 @@ struct Use {
 }
 
 impl Project<'_> {
+    /// An environment does not own a volume with a name of its choice that it has not created, and so never deletes it.
+    /// A mount without the stack's label is that of an external volume.
+    pub(super) fn disown_found_volumes(&mut self) {
+        if self.checkout.production.is_none() {
+            return;
+        }
+        let prefix = format!("{}_", self.stack);
+        for mount in self.members.iter_mut().flat_map(|member| member.mounts_mut()) {
+            let is_found = match self.known.entries.iter().find(|entry| entry.is_in(&mount.source)) {
+                Some(entry) => entry.origin == Origin::External,
+                None => !mount.source.starts_with(&prefix) && self.copies.contains_key(&mount.source),
+            };
+            if is_found && let Some(options) = &mut mount.volume {
+                options.labels.remove(STACK_LABEL);
+            }
+        }
+    }
+
     pub(super) fn tie_volumes(&mut self) -> Vec<Tie> {
         let mut uses: BTreeMap<String, Use> = BTreeMap::new();
         for (position, member) in self.members.iter_mut().enumerate() {

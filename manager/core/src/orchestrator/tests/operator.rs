@@ -48,7 +48,8 @@ fn no_command_goes_below_a_budget_or_stalls() {
 
 #[test]
 fn no_placement_has_more_redundancy_than_a_rebalance_reaches() {
-    for seed in seeds(40) {
+    // In the last one, a service gets room for its second replica only by the moves of the others.
+    for seed in seeds(40).chain([2640]) {
         let mut cluster = Cluster::draw(seed);
         for _ in 0..cluster.rng.random_range(1..=2) {
             cluster.add_node();

@@ -24,7 +24,7 @@ use skep_proto::labels::BACKUP_TARGET_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Loss, Prune, Refusal};
-use skep_proto::model::stack::points::{Job, REPOSITORY, Restore, Snapshots, Stage};
+use skep_proto::model::stack::points::{Job, REPOSITORY, Restore, Snapshots, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::{Annotations, ConfigSpec, FileKind, SecretSpec};
@@ -308,7 +308,11 @@ impl Run {
 
     /// Returns when its services are written. The stack is stopped by now, so no loss holds it up.
     async fn apply(&self, request: Request) -> Result<(), StackError> {
-        let answer = self.keeper.stacks.apply_now(self.check(request, |_| true).await?).await?;
+        let author = match self.control.current_state().await?.points(&self.stack)?.job.map(|job| job.work) {
+            Some(Work::Restore(restore)) => restore.author,
+            _ => None,
+        };
+        let answer = self.keeper.stacks.by(author.as_deref()).apply_now(self.check(request, |_| true).await?).await?;
         refuse(answer.refusals.into_iter())?;
         let Some(number) = answer.accepted.and_then(|accepted| accepted.apply) else { return Ok(()) };
         let progress = release::progress(&*self.control.current_state().await?, &self.stack, Some(number));

@@ -21,6 +21,12 @@ pub struct Checkout {
     /// For an environment, the stack of its project's production. Both are applied from this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub production: Option<String>,
+    /// See [`EnvironmentRecord::chosen`](crate::model::stack::environment::EnvironmentRecord::chosen).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub chosen: BTreeSet<String>,
+    /// For an environment, the files with production's values. The client leaves them out of what it sends.
+    #[serde(skip)]
+    pub production_files: BTreeSet<String>,
     /// The services of the Compose files, by their names in the cluster.
     pub services: BTreeMap<String, ServiceMounts>,
     /// By [`RelativeMount::path`](crate::model::service_storage::RelativeMount::path).

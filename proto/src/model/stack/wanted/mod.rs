@@ -98,6 +98,15 @@ impl Wanted {
         self.sources.as_ref()?.environment.as_ref()
     }
 
+    /// For an environment, the stack of its project's production.
+    pub fn production(&self) -> Option<&str> {
+        match (&self.checkout, self.sources.as_deref()) {
+            (Some(Checkout { production: Some(production), .. }), _) => Some(production),
+            (_, Some(Sources { project, environment: Some(_), .. })) => Some(project),
+            _ => None,
+        }
+    }
+
     /// Whether it brings back specs that the stack has had before.
     pub fn returns(&self) -> bool {
         self.is_rollback && !self.is_amendment

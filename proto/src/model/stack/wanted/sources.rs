@@ -1,6 +1,6 @@
 //! The Compose files of a release as they were written, so that a variable can change without a checkout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,10 @@ pub struct Sources {
     /// The name of the stack, without that of its environment.
     pub project: String,
     pub environment: Option<Environment>,
+    /// For an environment, the paths of the files with production's values. Production's `.env` may name them, and is
+    /// not kept.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub production_files: BTreeSet<String>,
     pub directory: String,
     pub inputs: Vec<SourceFile>,
     /// Those of `--env-file`.

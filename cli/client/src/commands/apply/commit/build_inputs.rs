@@ -36,7 +36,7 @@ impl BuildInputs {
         #[rustfmt::skip]
         let ImageBuild {
             context, dockerfile, dockerfile_inline, args, labels, target, network, shm_size, hosts, no_cache, pull,
-            platforms, tags: _, has_image: _,
+            platforms, contexts, tags: _, has_image: _,
         } = build;
         let mut this = Self {
             is_fixed: !(*no_cache || *pull || build.is_remote()),
@@ -67,6 +67,8 @@ impl BuildInputs {
         if let Ok(file) = Dockerfile::parse(&text) {
             this.add_instructions(&file);
         }
+        let replacements: Vec<_> = contexts.iter().filter(|(name, _)| this.names(name)).collect();
+        this.images.extend(replacements.into_iter().map(|(_, image)| image.clone()));
         Ok(this)
     }
 

@@ -25,7 +25,7 @@ pub fn of(root: &Path, project: &Path) -> Option<Digests> {
         Some(names) if names.len() > MAX_FILES => None,
         Some(names) => read(root, names.iter().map(|name| root.join(OsStr::from_bytes(name))).collect(), true),
         None => {
-            let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
+            let source = Source { root: root.into(), project: project.into(), ..Source::default() };
             let super::scan::Exclusions { ignore, prefix, .. } = source.ignore().ok()?;
             let is_ignored =
                 |path: &PathBuf| ignore.excludes(&join(prefix, path.trim_prefix(root).as_os_str().as_bytes()));

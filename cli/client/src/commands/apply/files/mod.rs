@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use skep_proto::model::sent_files::{Listing, Tracking, join};
+use skep_proto::model::sent_files::{Listing, Tracking};
 use skep_proto::model::stack::wanted::checkout::Checkout;
 use skep_proto::path::clean_absolute;
 use skep_stack::files::{Need, Offers};
@@ -44,14 +44,6 @@ pub struct FileFlags {
 /// Whether git tracks the file `name` in a folder.
 pub(super) fn is_tracked(folder: &Path, name: &str) -> bool {
     tracking::tracked(folder).is_some_and(|names| names.iter().any(|tracked| tracked == name.as_bytes()))
-}
-
-/// Whether a mount of `root` has the file.
-pub(super) fn sends(root: &Path, project: &Path, file: &Path) -> anyhow::Result<bool> {
-    let Ok(rest) = file.strip_prefix(root) else { return Ok(false) };
-    let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
-    let scan::Exclusions { ignore, prefix, .. } = source.ignore()?;
-    Ok(!ignore.excludes(&join(prefix, rest.as_os_str().as_encoded_bytes())))
 }
 
 impl FileFlags {
@@ -163,7 +155,8 @@ fn sources_of(request: &Request, answer: &Answer) -> anyhow::Result<Vec<Source>>
             ensure!(root.is_absolute(), "the place of {path} is not known");
             let project = PathBuf::from(&checkout.directory);
             let nested = nested.clone();
-            sources.push(Source { path: path.clone(), root, project, nested });
+            let left_out = super::production_files::of(Some(checkout));
+            sources.push(Source { path: path.clone(), root, project, nested, left_out });
         }
     }
     Ok(sources)

@@ -24,7 +24,7 @@ use super::cache::{Cache, Stamp};
 const ENTRY_BYTES: usize = 64;
 
 /// A mounted path.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Source {
     /// As the Compose file has it.
     pub path: String,
@@ -32,6 +32,8 @@ pub struct Source {
     pub project: PathBuf,
     /// Paths below it that are mounted themselves.
     pub nested: Vec<String>,
+    /// Files that are not sent, by their absolute paths.
+    pub left_out: Vec<PathBuf>,
 }
 
 /// What one apply has used of its limits.
@@ -90,13 +92,15 @@ impl Source {
     /// The patterns, and the root's path as they see it. A folder outside the project has its own.
     pub(super) fn ignore(&self) -> anyhow::Result<Exclusions<'_>> {
         let inside = self.root.strip_prefix(&self.project).ok();
-        let file = if inside.is_some() { &self.project } else { &self.root }.join(IGNORE_FILE);
+        let folder = if inside.is_some() { &self.project } else { &self.root };
+        let file = folder.join(IGNORE_FILE);
         let content = match fs::read(&file) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Vec::new(),
             content => content.with_context(|| format!("reading {}", file.display()))?,
         };
         let text = decode(&content).context(file.display().to_string())?;
-        let ignore = Ignore::new(&Ignore::lines(&text)).context(file.display().to_string())?;
+        let patterns = [Ignore::lines(&text), crate::commands::build::patterns_of(&self.left_out, folder)].concat();
+        let ignore = Ignore::new(&patterns).context(file.display().to_string())?;
         let prefix = inside.map_or(&b""[..], |inside| inside.as_os_str().as_bytes());
         Ok(Exclusions { ignore, prefix, file })
     }

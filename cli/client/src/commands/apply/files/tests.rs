@@ -29,7 +29,13 @@ impl Project {
     fn source(&self, path: &str) -> Source {
         let project = self.0.path().to_owned();
         let nested = vec!["data".into()];
-        Source { path: path.into(), root: project.join(path).components().collect(), project, nested }
+        Source {
+            path: path.into(),
+            root: project.join(path).components().collect(),
+            project,
+            nested,
+            left_out: Vec::new(),
+        }
     }
 
     fn listing(&self, path: &str) -> Option<Listing> {

@@ -4,20 +4,35 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use skep_manifest::Problems;
 use skep_manifest::compose::variables::EnvFile;
+use skep_manifest::{Input, Options, Problems};
 
 use super::{InputFlags, compose_files};
 
 type Variables = BTreeMap<String, String>;
 
+/// The variable with the id of the commit that is applied.
+const COMMIT: &str = "SKEP_COMMIT";
+
 impl InputFlags {
+    /// Sets [`COMMIT`], unless the user has. In a checkout, git is asked only if a file names the variable.
+    pub(super) fn add_commit(&self, inputs: &[Input], options: &mut Options) {
+        let is_named = inputs.iter().any(|input| input.text.contains(COMMIT));
+        let commit = if self.commit.is_none() && is_named { head(&options.directory) } else { self.commit.clone() };
+        if let Some(commit) = commit {
+            options.environment.entry(COMMIT.to_owned()).or_insert(commit);
+        }
+    }
+
     /// Those of `COMPOSE_FILE`, or else the directory's Compose file with its override.
     pub(super) fn files_of_project(&self, here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
         let mut variables = Variables::new();
         let project = here.canonicalize()?;
         let files = self.variable_files(&project, &project, environment);
-        for path in &files.unwrap_or_else(|| vec![project.join(".env")]) {
+        // The file of an environment comes last, so its choice wins over that of production.
+        let mut defaults = vec![project.join(".env"), project.join(self.environment.dotenv())];
+        defaults.dedup();
+        for path in &files.unwrap_or(defaults) {
             // The project reads these files again, and reports their problems then.
             let file = EnvFile { path, is_raw: false, named_at: Default::default() };
             let _ = file.read(&self.disk(&project), environment, &mut variables, &mut Problems::new());
@@ -64,6 +79,12 @@ impl InputFlags {
         is_elsewhere
             .then(|| [project, here].iter().map(|folder| folder.join(".env")).filter(|file| file.is_file()).collect())
     }
+}
+
+/// `None` outside a repository, and without git.
+fn head(directory: &Path) -> Option<String> {
+    let output = std::process::Command::new("git").args(["rev-parse", "HEAD"]).current_dir(directory).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn value<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
