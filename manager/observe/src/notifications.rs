@@ -55,7 +55,7 @@ pub async fn add(
             "regular messages are at least {MIN_PERIOD} s apart, not {every} s"
         )));
     }
-    // Earlier releases are no news.
+    // Deployments that have already finished are not notified.
     let releases =
         releases.then(|| finished(&Overview::after(None, &control.state(), &Default::default(), Audience::Viewers)));
     let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every, undelivered: None, releases };

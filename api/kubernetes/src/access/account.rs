@@ -56,8 +56,8 @@ pub async fn create(
     Ok((token::sign(&world, &claims)?, warning))
 }
 
-/// Without Pod Security, whoever may create a pod is root on its node. A level that an admin has chosen stays. Returns
-/// a warning.
+/// Enforces the baseline Pod Security Standard, since a user who can create privileged pods has root on their nodes.
+/// Keeps a level that an admin has set. Returns a warning.
 async fn enforce_baseline(
     control: &dyn ControlPlane,
     world: &World,
