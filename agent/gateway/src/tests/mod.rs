@@ -60,8 +60,9 @@ fn free_port() -> u16 {
 impl Node {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let reserved = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let ports = [free_port(), free_port(), reserved.local_addr().unwrap().port()];
+        // The kernel could choose a port that the tasks of an earlier node still have on their own addresses.
+        let ports = [free_port(), free_port(), free_port()];
+        let reserved = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, ports[2])).unwrap();
         let client = client(&dir, "first");
         let orders = GatewayOrders::default();
         let view = NetworkView::default();
