@@ -3,7 +3,7 @@
 //! A client shows the plan, asks its user, and sends [`RestorePlan::restore`] as a [job](crate::protection::begin).
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,10 +12,10 @@ use skep_core::view::View;
 use skep_operations::Backend;
 use skep_proto::ControlError;
 use skep_proto::model::Timestamp;
-use skep_proto::model::backup::BackupList;
+use skep_proto::model::backup::{BackupList, repository_of};
 use skep_proto::model::recovery::{Snapshot, SnapshotList};
 use skep_proto::model::repository::{Backup, BackupChoice, is_backup_id, larger_before};
-use skep_proto::model::stack::points::{Restore, Snapshots, Summary};
+use skep_proto::model::stack::points::{Restore, Snapshots, Summary, has_started_empty};
 use skep_proto::text::printable;
 
 use crate::{StackError, inventory, is_stack_name, protection};
@@ -76,7 +76,7 @@ pub async fn plan(backend: &Backend, stack: &str, choice: &RestoreChoice) -> Res
         _ => {
             let list =
                 protection::list(control.protect()?.points(), stack, &choice.target).await.map_err(as_invalid)?;
-            choose_backup(list, stack, choice)?
+            choose_backup(list, stack, choice, &*control.current_state().await?)?
         }
     };
     let state = control.current_state().await?;
@@ -104,7 +104,12 @@ pub fn points_of(backups: Vec<Backup>, stack: &str) -> Vec<Backup> {
 }
 
 /// The point of another stack is never chosen: it would replace this stack by a copy of that one.
-fn choose_backup(list: BackupList, stack: &str, choice: &RestoreChoice) -> Result<RestorePlan, StackError> {
+fn choose_backup(
+    list: BackupList,
+    stack: &str,
+    choice: &RestoreChoice,
+    state: &View,
+) -> Result<RestorePlan, StackError> {
     let BackupList { target, backups, damaged, .. } = list;
     let points = points_of(backups, stack);
     let chosen = BackupChoice { id: choice.from.as_deref(), at: choice.at }.among(&points, &damaged, "--from");
@@ -113,6 +118,9 @@ fn choose_backup(list: BackupList, stack: &str, choice: &RestoreChoice) -> Resul
             "{target} has no such backup of {stack}: see `skep stack backups {stack}`, or name another --target"
         )));
     };
+    if choice.from.is_none() && choice.at.is_none() && choice.into.is_none() {
+        check_no_empty_start(&points, &new_volumes(state, stack))?;
+    }
     let mut larger_backup = None;
     if choice.from.is_none() {
         let usual_size = chosen.size + chosen.size / 10;
@@ -120,6 +128,40 @@ fn choose_backup(list: BackupList, stack: &str, choice: &RestoreChoice) -> Resul
     }
     let restore = Restore { target, point: chosen.id.clone(), ..Restore::default() };
     Ok(RestorePlan { restore, backup: Some(chosen.clone()), larger_backup, ..RestorePlan::default() })
+}
+
+/// The volumes of the stack that have lately started empty, each with the time of that.
+fn new_volumes(state: &View, stack: &str) -> BTreeMap<String, Timestamp> {
+    let own = volumes_of(state, stack).unwrap_or_default();
+    let mut records = state.volumes();
+    records.retain(|record| own.contains(record.name()) && has_started_empty(record, state.now()));
+    records.iter().map(|record| (record.name().to_owned(), record.meta.created_at)).collect()
+}
+
+/// A backup from after an empty start lacks the data that its user most likely wants back. `points` end with the latest.
+fn check_no_empty_start(points: &[Backup], new_volumes: &BTreeMap<String, Timestamp>) -> Result<(), StackError> {
+    let [.., previous, latest] = points else { return Ok(()) };
+    let parts = |point: &Backup| Summary::of(point).unwrap_or_default().parts;
+    let refusal = |cause: &str, earlier: &Backup| {
+        Err(StackError::Invalid(format!(
+            "{cause}: add --from {:.8} for the earlier data, or --from {:.8} for the latest backup",
+            earlier.id, latest.id
+        )))
+    };
+    for (volume, started_at) in new_volumes {
+        let has_volume = |point: &Backup| {
+            protection::with_predecessor(volume).any(|name| parts(point).contains_key(&repository_of(&name)))
+        };
+        let earlier = points.iter().rfind(|point| point.at < *started_at && has_volume(point));
+        if let Some(earlier) = earlier.filter(|earlier| earlier.id != latest.id) {
+            return refusal(&format!("{volume} has started empty, and the latest backup lacks what it had"), earlier);
+        }
+    }
+    // A namespace that is created again is saved before it has claims.
+    if parts(latest).is_empty() && !parts(previous).is_empty() {
+        return refusal("the latest backup has no storage", previous);
+    }
+    Ok(())
 }
 
 /// `name` may lack the number of a snapshot that skep has made, and then means the latest one.
@@ -209,6 +251,28 @@ mod tests {
         let warnings = warnings.iter().map(|text| (*text).to_owned()).collect();
         let volumes = ["shop_db".to_owned(), "shop_files".to_owned()].into();
         choose_snapshots(SnapshotList { snapshots, warnings }, "shop", &volumes, name)
+    }
+
+    #[test]
+    fn the_latest_backup_is_not_taken_unasked_after_an_empty_start() {
+        let point = |id: &str, at, volume: &str| {
+            let parts = [(repository_of(volume), id.to_owned())].into();
+            let labels = Summary { stack: "shop".into(), parts, ..Summary::default() }.labels();
+            Backup { id: id.into(), at: Timestamp(at), labels, ..Backup::default() }
+        };
+        let points = [point("first", 10, "shop_db"), point("second", 20, "shop_db"), point("empty", 40, "shop_db.2")];
+        let check = |volume: &str, started_at| {
+            check_no_empty_start(&points, &[(volume.to_owned(), Timestamp(started_at))].into())
+        };
+        for volume in ["shop_db", "shop_db.2"] {
+            let refusal = check(volume, 30).unwrap_err().to_string();
+            assert!(refusal.contains("--from second for the earlier data"), "{refusal}");
+        }
+        assert!(check("shop_db", 5).is_ok(), "the first start of a stack");
+        assert!(check("shop_db.2", 50).is_ok(), "the latest backup is from before the start");
+        assert!(check("shop_cache", 30).is_ok(), "a volume that was added");
+        let bare = [points[1].clone(), Backup { id: "bare".into(), ..Backup::default() }];
+        assert!(check_no_empty_start(&bare, &BTreeMap::new()).unwrap_err().to_string().contains("--from second"));
     }
 
     #[test]

@@ -82,7 +82,7 @@ impl EmptyStarts {
 
     async fn ask(&self, question: &Question) -> Result<(), StackError> {
         let name = question.name.as_str();
-        for volume in [name.to_owned()].into_iter().chain(predecessor(name)) {
+        for volume in with_predecessor(name) {
             let BackupList { backups, .. } = self.control.protect()?.backups(Some(&volume), &question.target).await?;
             let Some(last) = backups.iter().rfind(|backup| backup.at < question.created_at) else { continue };
             let target = question.target.clone();
@@ -107,6 +107,11 @@ impl EmptyStarts {
 fn namespace_of(record: &ClusterVolume, state: &View) -> Option<String> {
     let mut users = record.users.iter().filter_map(|user| state.service_named(&user.service));
     users.find(|service| service.spec.is_of_kubectl())?.spec.annotations.labels.get(STACK_LABEL).cloned()
+}
+
+/// The names under which a target may have earlier data of this volume.
+pub(crate) fn with_predecessor(volume: &str) -> impl Iterator<Item = String> + use<> {
+    [volume.to_owned()].into_iter().chain(predecessor(volume))
 }
 
 /// The volume of the last claim with the same name: `shop_data` before `shop_data.2`, and that before `shop_data.3`.

@@ -25,6 +25,7 @@ mod schedule;
 mod tests;
 
 pub use self::empty_starts::EmptyStarts;
+pub(crate) use self::empty_starts::with_predecessor;
 pub use self::images::ImageKeeper;
 pub use self::jobs::{Keeper, clear_scratch};
 pub use self::schedule::Schedules;
