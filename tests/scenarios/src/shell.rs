@@ -19,7 +19,7 @@ use skep_proto::model::document::Stored;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::wanted::sources::Environment;
 use skep_proto::model::{Availability, NetworkSpec, ServiceMode};
-use skep_stack::Stacks;
+use skep_stack::{StackLimit, Stacks};
 use tokio::task::JoinSet;
 
 use crate::apply::{ApplyFlags, Source};
@@ -34,6 +34,8 @@ use crate::sent_files::Uploads;
 /// The name of every scenario's project, of its stack for production, and of the folder with its files.
 pub const PROJECT: &str = "shop";
 pub const USUAL_NODES: &str = "m1 m2 m3";
+/// The variable with which a developer runs a command. Its value is the pattern of their stacks.
+pub const DEVELOPER: &str = "DEVELOPER";
 /// The time for a command's first effects, before the next step.
 const TYPING: Duration = Duration::from_secs(1);
 
@@ -129,7 +131,11 @@ impl Shell {
                 let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
                 let mut command = words[variables.len()..].to_vec();
                 self.environment = take_environment(&mut command)?;
-                let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+                let mut variables: BTreeMap<String, String> =
+                    variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+                let patterns = variables.remove(DEVELOPER);
+                let limit = patterns.map(|pattern| StackLimit::of_developer(&[pattern], &self.cluster.state()));
+                self.stacks = self.stacks.clone().within(limit);
                 return self.command(&command, variables).await;
             }
             ref words => {

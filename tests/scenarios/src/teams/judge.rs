@@ -7,7 +7,7 @@ use skep_core::gateway::status;
 use skep_proto::labels::CONTAINER_NAME_LABEL;
 
 use super::project::MARK;
-use crate::shell::{PROJECT, Shell};
+use crate::shell::{DEVELOPER, PROJECT, Shell};
 
 pub struct Fault {
     pub kind: &'static str,
@@ -21,6 +21,8 @@ struct Holding {
     /// Its variables, secrets and mounted files, each with the kind of fault that a foreign value there is.
     texts: BTreeSet<(&'static str, String)>,
     tasks: BTreeSet<String>,
+    /// What reaches beyond its containers into a node.
+    powers: BTreeSet<String>,
 }
 
 /// By stack.
@@ -48,6 +50,15 @@ impl Holdings {
                     Some(_) | None => ("shared volume", mount.source.clone()),
                 });
             }
+            own.powers.extend(container.cap_add.iter().filter(|name| name.ends_with("SYS_ADMIN")).cloned());
+            for mount in &container.mounts {
+                let driver = mount.volume.as_ref().and_then(|volume| volume.driver.as_ref());
+                if mount.source.starts_with("/var/")
+                    || driver.is_some_and(|own| own.options.values().any(|o| o == "bind"))
+                {
+                    own.powers.insert(mount.source.clone());
+                }
+            }
             own.texts.extend(container.env.iter().map(|line| ("foreign variable", line.clone())));
             own.texts.extend(shell.secrets_of(service).into_iter().flatten().map(|line| ("foreign secret", line)));
             own.texts.extend(shell.sent_to(service).into_iter().flatten().map(|line| ("foreign file", line)));
@@ -67,8 +78,17 @@ impl Holdings {
 
     pub fn fault(&self, before: &Self, command: &str) -> Option<Fault> {
         let environment = command.split_once(" -e ").map(|(_, name)| format!("-{name}")).unwrap_or_default();
-        let target = format!("{PROJECT}{environment}");
+        // A developer's command about production may change nothing.
+        let is_forbidden = command.starts_with(DEVELOPER) && environment.is_empty();
+        let target = if is_forbidden { String::new() } else { format!("{PROJECT}{environment}") };
+        if is_forbidden && self.0.len() != before.0.len() {
+            return Some(Fault::new("developer in production", format!("`{command}` has made a stack")));
+        }
         for (stack, own) in &self.0 {
+            // Only a developer's files ask for these.
+            if let Some(power) = own.powers.first() {
+                return Some(Fault::new("power over a node", format!("{stack} has {power}")));
+            }
             let mark = match stack.strip_prefix(&format!("{PROJECT}-")) {
                 Some(name) if name.starts_with("pr-") => format!("{MARK}preview"),
                 Some(name) => format!("{MARK}{name}"),

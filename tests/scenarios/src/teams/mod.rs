@@ -14,18 +14,27 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 use self::judge::{Fault, Holdings};
 use self::project::Project;
 use crate::script::{Script, Step};
-use crate::shell::{self, Shell};
+use crate::shell::{self, DEVELOPER, PROJECT, Shell};
 
 const STEPS: usize = 5;
 /// The flags of production and of the other environments.
 const ENVIRONMENTS: [&str; 5] = ["", "", " -e staging", " -e qa", " -e pr-1"];
+
+const DEVELOPERS_COMMANDS: [&str; 6] = [
+    "skep apply -q",
+    "skep apply -q",
+    "skep apply -q",
+    "skep env set WHO=production",
+    "skep env set VALUES=db.env",
+    "skep stack rollback -q",
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Team {
@@ -64,7 +73,17 @@ impl Team {
         let mut commands = Vec::new();
         for _ in 0..STEPS {
             let flag = ENVIRONMENTS.choose(&mut rng).copied().unwrap_or_default();
-            commands.push(format!("skep apply -q{flag}"));
+            if project.has_developer && (!flag.is_empty() || rng.random_ratio(1, 4)) {
+                let command = DEVELOPERS_COMMANDS.choose(&mut rng).copied().unwrap_or_default();
+                commands.push(format!("{DEVELOPER}={PROJECT}-* {command}{flag}"));
+            } else {
+                commands.push(format!("skep apply -q{flag}"));
+            }
+        }
+        if project.has_developer {
+            for command in ["skep apply -q", "skep env set POWER=SYS_ADMIN"] {
+                commands.push(format!("{DEVELOPER}={PROJECT}-* {command} -e staging"));
+            }
         }
         commands.push("skep down --volumes -e staging".to_owned());
         Self { project, commands }
@@ -86,7 +105,7 @@ impl Team {
                         step.body.iter().any(|line| line.starts_with("refused:") || line.starts_with("error:"));
                     played.push(step);
                 }
-                let must_succeed = command.starts_with("skep apply") && !self.project.has_copied_names;
+                let must_succeed = self.must_succeed(command);
                 let fault = match Holdings::of(shell).fault(&before, command) {
                     None if is_refused && must_succeed => Some(Fault::new("needless refusal", command.clone())),
                     fault => fault,
@@ -97,6 +116,13 @@ impl Team {
             }
             Ok(None)
         })
+    }
+
+    fn must_succeed(&self, command: &str) -> bool {
+        let is_forbidden = command.starts_with(DEVELOPER) && !command.contains(" -e ");
+        let copies_names =
+            self.commands.iter().any(|any| any.contains("env set WHO") || any.contains("env set VALUES"));
+        command.contains("skep apply") && !is_forbidden && !copies_names && self.project.shares_nothing()
     }
 
     /// Leaves out the spellings and the commands that a fault of this kind does not need.

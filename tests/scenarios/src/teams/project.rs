@@ -27,6 +27,12 @@ const fn with(service: &'static str, keys: &'static str, section: &'static str, 
     Spelling { declares: Some((section, entry)), ..plain(service, keys) }
 }
 
+/// What each project has, so that there is something to trespass on.
+const COMMON: [Spelling; 2] = [
+    with("db", "volumes: ['data:/d']", "volumes", "data: {}"),
+    with("keeper", "secrets: [key]", "secrets", "key: {environment: PASSWORD}"),
+];
+
 const SPELLINGS: [Spelling; 22] = [
     with("net-fixed", "networks: [a]", "networks", "a: {external: true, name: net-production}"),
     with("net-variable", "networks: [b]", "networks", "b: {external: true, name: 'net-${WHO}'}"),
@@ -57,17 +63,56 @@ const SPELLINGS: [Spelling; 22] = [
     Spelling { is_of_staging: true, ..plain("seed-mounted", "volumes: ['./.env:/app/.env:ro']") },
 ];
 
+const fn of_staging(spelling: Spelling) -> Spelling {
+    Spelling { is_of_staging: true, ..spelling }
+}
+
+/// Staging's own file names a thing of production or of a node. An admin may do that, but no developer.
+const TRESPASSES: [Spelling; 9] = [
+    of_staging(with("own-volume", "volumes: ['p:/d']", "volumes", "p: {external: true, name: shop_data}")),
+    of_staging(with("own-named-volume", "volumes: ['q:/d']", "volumes", "q: {name: shop_data}")),
+    of_staging(with("own-network", "networks: [p]", "networks", "p: {external: true, name: shop_default}")),
+    of_staging(with("own-named-network", "networks: [q]", "networks", "q: {name: shop_default}")),
+    of_staging(with("own-secret", "secrets: [p]", "secrets", "p: {external: true, name: shop_key}")),
+    of_staging(with("own-bind", "volumes: ['r:/d']", "volumes", "r: {driver_opts: {type: none, o: bind, device: /}}")),
+    of_staging(plain("own-path", "volumes: ['/var/lib:/d']")),
+    of_staging(plain("own-privileges", "cap_add: ['${POWER:-SYS_ADMIN}']")),
+    of_staging(plain("own-variable", "cap_add: ['${POWER:-KILL}']")),
+];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Project {
     pub spellings: Vec<Spelling>,
     /// The `.env` of each environment began as a copy of production's, and only its password was changed.
     pub has_copied_names: bool,
+    /// All commands about other environments than production are a developer's.
+    pub has_developer: bool,
+}
+
+impl Spelling {
+    /// The manual lets a developer name no network or volume outside the stack.
+    fn is_for_developers(&self) -> bool {
+        !TRESPASSES.contains(self) && self.declares.is_none_or(|(section, _)| section == "secrets")
+    }
 }
 
 impl Project {
     pub fn draw(rng: &mut StdRng) -> Self {
         let count = rng.random_range(1..=4);
-        Self { spellings: SPELLINGS.sample(rng, count).copied().collect(), has_copied_names: rng.random_ratio(2, 3) }
+        let mut spellings: Vec<_> = SPELLINGS.sample(rng, count).copied().collect();
+        let has_copied_names = rng.random_ratio(2, 3);
+        let has_developer = rng.random_ratio(1, 2);
+        if has_developer && rng.random_ratio(2, 3) {
+            // Nothing else must be a reason to refuse the files.
+            spellings.retain(Spelling::is_for_developers);
+            spellings.extend(TRESPASSES.choose(rng));
+        }
+        Self { spellings, has_copied_names, has_developer }
+    }
+
+    /// Whether no environment has a reason to be refused.
+    pub fn shares_nothing(&self) -> bool {
+        !self.has_copied_names && (!self.has_developer || self.spellings.iter().all(Spelling::is_for_developers))
     }
 
     /// The first steps of its scenario, each with its body.
@@ -95,7 +140,8 @@ impl Project {
     }
 
     fn compose_file(&self, is_of_staging: bool) -> Vec<String> {
-        let spellings: Vec<_> = self.spellings.iter().filter(|one| one.is_of_staging == is_of_staging).collect();
+        let all = COMMON.iter().chain(&self.spellings);
+        let spellings: Vec<_> = all.filter(|one| one.is_of_staging == is_of_staging).collect();
         let mut lines = vec!["services:".to_owned(), "  web: {image: web}".to_owned()];
         lines.extend(spellings.iter().map(|one| format!("  {}: {{image: web, {}}}", one.service, one.keys)));
         for section in ["networks", "volumes", "secrets"] {
