@@ -15,7 +15,9 @@ pub fn admits(limit: &StackLimit, path: &str, state: &View) -> bool {
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     match parts[..] {
         ["" | "services" | "live" | "apply"] => true,
-        ["stacks", stack] | ["stacks", stack, "do"] | ["stacks", stack, "rollback", _] => limit.has(stack),
+        ["stacks", stack] | ["stacks", stack, "do" | "variables"] | ["stacks", stack, "rollback", _] => {
+            limit.has(stack)
+        }
         ["services" | "logs", name] => {
             state.service_named(name).is_some_and(|service| limit.covers(&service.spec.annotations.labels))
         }

@@ -12,6 +12,7 @@ pub mod stack;
 mod stack_actions;
 pub mod storage;
 pub mod terminal;
+mod variables;
 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
@@ -40,6 +41,7 @@ pub(crate) fn pages() -> Router<App> {
         .route("/term.js", get(assets::terminal))
         .route("/stacks/{name}", get(stack::show))
         .route("/stacks/{name}/rollback/{number}", get(stack::rollback).post(stack::rollback))
+        .route("/stacks/{name}/variables", post(variables::change))
         .route("/stacks/{name}/do", post(stack_actions::perform))
         .route("/stacks/{name}/backups", get(stack_actions::backups))
         .route("/storage", get(storage::show))

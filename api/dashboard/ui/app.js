@@ -37,6 +37,7 @@ function fill(element, fresh) {
 /** Makes `old` equal to `now`, and touches nothing else: focus, selection, scrolling and open details stay.
  * @param {any} old @param {any} now @param {Map<string, any>} fresh */
 function morph(old, now, fresh) {
+  if (old.matches('.log.past')) return updateLog(old, now)
   for (const { name } of [...old.attributes]) if (name !== 'open' && !now.hasAttribute(name)) old.removeAttribute(name)
   for (const { name, value } of now.attributes) if (name !== 'open' && old.getAttribute(name) !== value) old.setAttribute(name, value)
   let at = old.firstChild
@@ -56,6 +57,22 @@ function morph(old, now, fresh) {
     else morph(have, want, fresh)
   }
   while (at) { const next = at.nextSibling; at.remove(); at = next }
+}
+
+/** @param {Element} box */
+const isAtEnd = box => box.scrollTop + box.clientHeight > box.scrollHeight - 40
+
+/** Lines must not move while they are read, so new ones wait until the reader is back at the end.
+ * @param {any} log @param {any} now */
+function updateLog(log, now) {
+  log.onscroll = null
+  log.classList.toggle('held', !isAtEnd(log))
+  if (!isAtEnd(log)) {
+    log.onscroll = () => updateLog(log, now)
+    return
+  }
+  log.replaceChildren(...now.childNodes)
+  log.scrollTop = log.scrollHeight
 }
 
 /** @type {EventSource} */
@@ -152,8 +169,8 @@ document.addEventListener('click', async event => {
   setTimeout(() => { copy.textContent = 'Copy' }, 1500)
 })
 
-const logout = one('#logout button')
-if (logout) logout.textContent = `Sign out ${localStorage.getItem('user') ?? ''}`
+const user = one('#logout span')
+if (user) user.textContent = `\u00a0${localStorage.getItem('user') ?? ''}`
 byId('back')?.addEventListener('click', (/** @type {Event} */ event) => { event.preventDefault(); history.back() })
 
 // --- Keyboard shortcuts ----------------------------------------------------------------------------------------------
@@ -257,7 +274,7 @@ if (logs) {
     if (now && source?.readyState === EventSource.CLOSED) show()
   }
   document.addEventListener('visibilitychange', () => { document.hidden ? source?.close() : isFollowing && show() })
-  out.onscroll = () => set(out.scrollTop + out.clientHeight > out.scrollHeight - 40)
+  out.onscroll = () => set(isAtEnd(out))
   button.onclick = () => { set(!isFollowing); if (isFollowing) out.scrollTop = out.scrollHeight }
   field.oninput = () => { clearTimeout(timer); timer = setTimeout(show, 200) }
   show()

@@ -10,7 +10,17 @@
   probe.style.width = 'max-content'
   host.append(probe)
   const cell = { w: probe.getBoundingClientRect().width / 100, h: probe.getBoundingClientRect().height }
-  probe.remove()
+  /** The lines that have left the first screen at its top, and the screen. */
+  const earlier = document.createElement('div'), shown = document.createElement('div')
+  const SCROLLBACK = 5000
+  /** @type {Cell[][]} */
+  let leaving = []
+  /** Only a field gets the characters of dead keys, of input methods and of a phone's keyboard. */
+  const field = document.createElement('textarea')
+  field.ariaLabel = 'Terminal'
+  field.autocapitalize = 'off'
+  field.spellcheck = false
+  host.replaceChildren(earlier, shown, field)
   const measure = () => [Math.max(20, Math.floor((host.clientWidth - 20) / cell.w)), Math.max(5, Math.floor((host.clientHeight - 16) / cell.h))]
   let [cols, rows] = measure()
   /** @type {() => Cell[]} */
@@ -32,7 +42,13 @@
     for (; n > 0; n--) { lines.splice(from, 1); lines.splice(bottom, 0, blank()) }
     for (; n < 0; n++) { lines.splice(bottom, 1); lines.splice(from, 0, blank()) }
   }
-  const down = () => { y === bottom ? scroll(1) : y = Math.min(rows - 1, y + 1) }
+  const down = () => {
+    if (y !== bottom) { y = Math.min(rows - 1, y + 1); return }
+    if (top === 0 && !other) leaving.push(lines[0])
+    // A hidden tab draws nothing.
+    if (leaving.length > 2 * SCROLLBACK) leaving = leaving.slice(-SCROLLBACK)
+    scroll(1)
+  }
   /** @param {string} char */
   const put = char => {
     if (isWrapping) { x = 0; down(); isWrapping = false }
@@ -91,6 +107,7 @@
       case 'J':
         if (n[0] === 0) { erase(y, x, cols); for (let i = y + 1; i < rows; i++) lines[i] = blank() }
         else if (n[0] === 1) { for (let i = 0; i < y; i++) lines[i] = blank(); erase(y, 0, x + 1) }
+        else if (n[0] === 3) { leaving = []; earlier.replaceChildren() }
         else lines = screen()
         break
       case 'K': n[0] === 0 ? erase(y, x, cols) : erase(y, 0, n[0] === 1 ? x + 1 : cols); break
@@ -131,20 +148,26 @@
     draw()
   }
 
+  /** @param {Cell[]} line @param {number} cursor its column, or -1 */
+  const row = (line, cursor) => {
+    const element = document.createElement('div')
+    const look = (/** @type {number} */ at) => line[at][1] + (at === cursor ? ' cursor' : '')
+    for (let from = 0, to; from < line.length; from = to) {
+      for (to = from + 1; to < line.length && look(to) === look(from);) to++
+      const run = document.createElement('span')
+      run.className = look(from)
+      run.textContent = line.slice(from, to).map(c => c[0]).join('')
+      element.append(run)
+    }
+    return element
+  }
   const draw = () => { timer ||= requestAnimationFrame(() => {
     timer = 0
-    host.replaceChildren(...lines.map((line, i) => {
-      const row = document.createElement('div')
-      for (let from = 0, to; from < cols; from = to) {
-        const look = (/** @type {number} */ at) => line[at][1] + (i === y && at === x && !isHidden ? ' cursor' : '')
-        for (to = from + 1; to < cols && look(to) === look(from);) to++
-        const run = document.createElement('span')
-        run.className = look(from)
-        run.textContent = line.slice(from, to).map(c => c[0]).join('')
-        row.append(run)
-      }
-      return row
-    }))
+    const isFollowing = host.scrollTop + host.clientHeight > host.scrollHeight - cell.h
+    earlier.append(...leaving.splice(0).slice(-SCROLLBACK).map(line => row(line, -1)))
+    for (let extra = earlier.childElementCount - SCROLLBACK; extra > 0; extra--) earlier.firstChild?.remove()
+    shown.replaceChildren(...lines.map((line, i) => row(line, i === y && !isHidden ? x : -1)))
+    if (isFollowing) host.scrollTop = host.scrollHeight
   }) }
 
   // Keys are sent in order, those that wait together.
@@ -163,28 +186,39 @@
   const ARROWS = { ArrowUp: 'A', ArrowDown: 'B', ArrowRight: 'C', ArrowLeft: 'D', Home: 'H', End: 'F' }
   host.addEventListener('keydown', event => {
     const { key, ctrlKey, altKey, shiftKey, metaKey } = event
-    if (metaKey || (ctrlKey && shiftKey)) { if (key === 'Escape') host.blur(); return }
-    const code = ctrlKey && key.length === 1 ? String.fromCharCode(key.toUpperCase().charCodeAt(0) & 31)
+    if (event.isComposing) return
+    if (metaKey || (ctrlKey && shiftKey && !altKey)) { if (key === 'Escape') field.blur(); return }
+    // Windows reports AltGr as Ctrl and Alt.
+    const isAltGr = event.getModifierState('AltGraph') || (ctrlKey && altKey)
+    const code = ctrlKey && !isAltGr && key.length === 1 ? String.fromCharCode(key.toUpperCase().charCodeAt(0) & 31)
       : ARROWS[key] ? `\x1b${isApplication ? 'O' : '['}${ARROWS[key]}` : KEYS[key] ?? (key.length === 1 ? key : '')
     if (!code) return
     event.preventDefault()
-    send((altKey ? '\x1b' : '') + code)
+    host.scrollTop = host.scrollHeight
+    send((altKey && !isAltGr ? '\x1b' : '') + code)
   })
+  const sendField = () => { send(field.value.replaceAll('\n', '\r')); field.value = '' }
+  field.addEventListener('input', event => { if (!event.isComposing) sendField() })
+  field.addEventListener('compositionend', sendField)
+  host.addEventListener('click', () => { if (getSelection()?.isCollapsed) field.focus({ preventScroll: true }) })
   host.addEventListener('paste', event => { event.preventDefault(); send((event.clipboardData?.getData('text') ?? '').replaceAll('\n', '\r')) })
   addEventListener('resize', () => {
     const [w, h] = measure()
     if (w === cols && h === rows) return
-    const old = lines.slice(-h)
+    // The cursor's line stays on the screen.
+    const dropped = Math.max(0, y + 1 - h)
+    if (!other) leaving.push(...lines.slice(0, dropped))
+    const old = lines.slice(dropped, dropped + h)
     ;[cols, rows, top, bottom] = [w, h, 0, h - 1]
     lines = screen()
     old.forEach((line, i) => line.slice(0, w).forEach((c, j) => { lines[i][j] = c }))
-    ;[x, y] = [Math.min(x, w - 1), Math.min(y, h - 1)]
+    ;[x, y] = [Math.min(x, w - 1), y - dropped]
     if (session) fetch(withProof(`/terminal/${session}/in?w=${w}&h=${h}`), { method: 'POST' })
     draw()
   })
 
   const run = async () => {
-    host.focus()
+    field.focus()
     const answer = await fetch(withProof(`${url}/open?w=${cols}&h=${rows}`), { method: 'POST' })
     if (!answer.ok) return read(`${await answer.text()}\r\n`)
     session = answer.headers.get('x-session')

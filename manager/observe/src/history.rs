@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skep_proto::model::finding::Subject;
-use skep_proto::model::{TaskState, Timestamp};
+use skep_proto::model::{Task, TaskState, Timestamp};
 use skep_proto::reference::{with_short_digest, without_digest};
 
 use crate::findings::end_of;
@@ -140,6 +140,11 @@ fn of_tasks(overview: &Overview) -> Vec<Entry> {
     for service in &overview.services {
         for task in service.tasks.iter() {
             let node = task.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
+            let subject = Subject::Service(service.name().to_owned());
+            let nodes: Vec<_> = node.into_iter().collect();
+            if let Some(crash) = crash_in_place(task, &subject) {
+                entries.push(Entry { nodes: nodes.clone(), ..crash });
+            }
             let (text, details, is_problem) = match Condition::of(task.status.state) {
                 Condition::Failing if task.status.state == TaskState::Rejected => {
                     ("task rejected", task.status.error(), true)
@@ -149,17 +154,25 @@ fn of_tasks(overview: &Overview) -> Vec<Entry> {
                 Condition::Completed => ("task completed", String::new(), false),
                 Condition::Running | Condition::Waiting | Condition::Starting | Condition::Off => continue,
             };
-            let subject = Subject::Service(service.name().to_owned());
             entries.push(Entry {
                 details,
                 is_change: false,
                 is_problem,
-                nodes: node.into_iter().collect(),
+                nodes,
                 ..entry(task.status.at, subject, text)
             });
         }
     }
     entries
+}
+
+/// A task that restarts in place has only the last run of its container, and the number of earlier ones.
+fn crash_in_place(task: &Task, subject: &Subject) -> Option<Entry> {
+    let status = task.status.pod.as_ref()?;
+    let run = status.last_crash()?;
+    let details = if run.is_out_of_memory { "out of memory".into() } else { format!("exit code {}", run.exit_code) };
+    let crash = entry(run.finished_at, subject.clone(), "container crashed");
+    Some(Entry { details, is_change: false, is_problem: true, times: status.ends().max(1), ..crash })
 }
 
 /// Joins equal entries that follow each other closely. `all` is sorted, the newest first.
@@ -174,7 +187,7 @@ fn group(all: Vec<Entry>) -> Vec<Entry> {
         match groups.iter_mut().rev().take(COMPARED).find(is_same) {
             Some(group) => {
                 group.since = entry.at;
-                group.times += 1;
+                group.times += entry.times;
                 group.nodes.extend(entry.nodes);
             }
             None => groups.push(entry),
@@ -189,6 +202,8 @@ fn group(all: Vec<Entry>) -> Vec<Entry> {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::status::{ContainerRun, PodContainerStatus, PodStatus, TaskPhase};
+
     use super::*;
     use crate::overview::testing::{Observed, Sample};
 
@@ -217,6 +232,20 @@ mod tests {
             (3, "task failed", "exit code 1")
         );
         assert_eq!(found[0].nodes, ["m1", "w1"]);
+    }
+
+    #[test]
+    fn the_crashes_of_a_container_that_restarts_in_place_are_listed() {
+        let mut world = Sample::new(&["m1"]);
+        let web = world.add_service("web", 1).with(|service| service.spec.task.restarts_in_place = true);
+        web.task(1, "m1", TaskState::Running);
+        let finished_at = world.now;
+        let run = ContainerRun { exit_code: 3, is_out_of_memory: false, started_at: finished_at, finished_at };
+        let container = PodContainerStatus { restarts: 4, last_run: Some(run), ..PodContainerStatus::default() };
+        world.tasks[0].status.pod = Some(PodStatus { phase: TaskPhase::BackingOff, containers: vec![container] });
+        let found = history(&world.overview(), &[]);
+        let crash = found.iter().find(|entry| entry.text == "container crashed").unwrap();
+        assert_eq!((crash.at, crash.times, crash.details.as_str()), (finished_at, 5, "exit code 3"));
     }
 
     #[test]

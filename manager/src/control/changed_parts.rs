@@ -14,12 +14,20 @@ pub fn changed_parts(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     };
     let command = |old: &ContainerSpec, new: &ContainerSpec| (&old.command, &old.args) != (&new.command, &new.args);
     let files = |old: &ContainerSpec, new: &ContainerSpec| (&old.secrets, &old.configs) != (&new.secrets, &new.configs);
+    let capabilities =
+        |old: &ContainerSpec, new: &ContainerSpec| (&old.cap_add, &old.cap_drop) != (&new.cap_add, &new.cap_drop);
+    let user = |old: &ContainerSpec, new: &ContainerSpec| (&old.user, &old.groups) != (&new.user, &new.groups);
     let parts = [
         ("restarted", old_task.force_update != new_task.force_update),
         ("environment", of_containers(|old, new| old.env != new.env)),
         ("command", of_containers(command)),
         ("mounts", of_containers(|old, new| old.mounts != new.mounts)),
         ("secrets and configs", of_containers(files)),
+        ("capabilities", of_containers(capabilities)),
+        ("user", of_containers(user)),
+        ("security options", of_containers(|old, new| old.privileges != new.privileges)),
+        ("host options", of_containers(|old, new| old.host_options != new.host_options)),
+        ("sysctls", of_containers(|old, new| old.sysctls != new.sysctls)),
         ("health check", of_containers(|old, new| old.healthcheck != new.healthcheck)),
         ("limits and reservations", old_task.resources != new_task.resources),
         ("placement", old_task.placement != new_task.placement),

@@ -161,7 +161,7 @@ impl SettingsChange {
         *self == Self::default()
     }
 
-    fn apply(&self, mut stack: Stack) -> Result<Stack, String> {
+    pub(crate) fn apply(&self, mut stack: Stack) -> Result<Stack, String> {
         if let Some(all) = &self.variables {
             stack.variables.clone_from(all);
         }

@@ -282,6 +282,12 @@ const LIVE_AND_LOADED: &str = "(async () => {
 })()";
 
 /// Pages run without errors, fit a phone screen, and match a fresh load after live updates.
+/// Gives all services and stacks on a page names of the greatest length.
+const LENGTHEN_NAMES: &str = "{
+    const texts = document.createTreeWalker(document.querySelector('main'), NodeFilter.SHOW_TEXT)
+    while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replace(/web|blog/, 'n'.repeat(63))
+}; true";
+
 fn a_browser_runs_the_scripts(lab: &Lab) {
     let Some(mut chromium) = Chromium::start().unwrap() else {
         return left_out("chromium");
@@ -302,6 +308,7 @@ fn a_browser_runs_the_scripts(lab: &Lab) {
     let pages = ["/", "/services", "/nodes", "/networks", "/storage", "/events", "/routes", "/apply"];
     for path in pages.into_iter().chain(["/services/web", "/stacks/blog", "/stacks/blog/rollback/3"]) {
         chromium.open(&url(path)).unwrap();
+        chromium.evaluate(LENGTHEN_NAMES).unwrap();
         let too_wide = chromium.evaluate("document.documentElement.scrollWidth - innerWidth").unwrap();
         assert!(too_wide.as_i64().unwrap() <= 0, "{path} is {too_wide} px wider than a phone");
     }

@@ -70,7 +70,11 @@ admin=$(skep token create admin --role admin)
 says "$host" as_admin shop
 soon says '^/cgi-bin/report  *web' skep status
 says 'Latency.*/cgi-bin/report<' as_admin shop
-as_admin shop-pr-feature-login/do -d 'do=set&name=KEY&value=of-preview'
+plan=$(as_admin shop-pr-feature-login/variables -d 'name=KEY&value=of-preview')
+says 'shop-pr-feature-login_web' echo "$plan"
+lacks of-preview skep env export --stack shop-pr-feature-login
+seen=$(grep -o 'name="seen" value="[0-9a-f]*' <<<"$plan" | cut -d'"' -f4)
+as_admin shop-pr-feature-login/variables -d "name=KEY&value=of-preview&seen=$seen"
 soon says of-preview visit $host key
 says of-staging skep env get -e staging KEY
 skep env set --stack shop-pr-feature-login UNUSED=1

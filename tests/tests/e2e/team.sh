@@ -77,6 +77,9 @@ says of-staging skep exec -e staging web env
 refused 'limited to stacks' anna apply
 refused 'limited to stacks' anna env set GREETING=mine
 refused 'not found\|no service' anna service exec shop_web true
+refused 'cannot use the stack shop:' anna status
+refused 'cannot use the stack shop:' anna exec --stack shop web true
+refused 'cannot use the stack shop:' anna port-forward --stack shop web :80
 refused 'privileged console' anna exec --privileged -e staging web true
 refused 'needs an admin' anna exec --stack shop-agent agent true
 refused 'needs an admin' anna env set --stack shop-agent A=1
@@ -114,13 +117,15 @@ says '<code>again</code>' page /stacks/shop-staging
 for path in /stacks/shop /services/shop_web /logs/shop_web /nodes /events /storage /metrics /doctor "/terminal/$container"; do
   says ' 403' page "$path"
 done
+says ' 403' page /stacks/shop/variables -d 'name=A&value=1'
+says 'shop-staging_web' page /stacks/shop-staging/variables -d 'name=GREETING&value=planned'
 says ' 403' page /stacks/shop-staging/do -d do=protect
 says ' 403' page /do -d 'do=scale&service=shop-staging_web&replicas=0'
 
 skep swarm update --task-history-limit 3
 says 'could read these values of shop-staging: GREETING' skep token rm anna
 says ' 401' page /
-refused 'valid token\|cannot reach' anna service ls
+refused 'was removed\|whether your token' anna service ls
 skep down -e staging --volumes --yes
 for line in 'anna  *console  *container  *shop-staging_web' 'anna  *port-forward' 'anna  *update  *stack  *shop-staging  *variable GREETING set' \
   '[a-z]  *create  *token  *anna' '[a-z]  *remove  *token  *anna' '[a-z]  *remove  *volume  *shop-staging_data' '[a-z]  *update  *cluster .*settings'; do

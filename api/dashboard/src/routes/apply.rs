@@ -19,12 +19,12 @@ use skep_proto::model::stack::wanted::sources::Environment;
 use skep_stack::settings::Values;
 use skep_stack::{Request, StackError, StackLimit, Stacks};
 
-use super::page::respond_once;
-use super::{failed, html};
+use super::html;
+use super::page::form_page;
+use crate::App;
 use crate::session::Session;
 use crate::view::apply::{self, Applied, Outcome};
-use crate::view::{self, Context, messages};
-use crate::{App, developer};
+use crate::view::messages;
 
 /// How long the page waits for the leader. It does not wait for tasks.
 const WAIT: Duration = Duration::from_secs(20);
@@ -62,6 +62,12 @@ pub struct Refused(pub String);
 impl From<StackError> for Refused {
     fn from(error: StackError) -> Self {
         Self(error.to_string())
+    }
+}
+
+impl From<Vec<Refusal>> for Refused {
+    fn from(refusals: Vec<Refusal>) -> Self {
+        Self(refusals.iter().map(|one| format!("{}: {}", one.about, one.message)).collect::<Vec<_>>().join("\n"))
     }
 }
 
@@ -134,8 +140,8 @@ pub async fn apply_if_seen(
     let shown = fingerprint(&[input, &answer.text]);
     // The plan lists them, and its form asks for consent.
     request.accepted_losses = answer.open_losses().iter().map(|loss| loss.name.clone()).collect();
-    let has_losses = !request.accepted_losses.is_empty();
-    if has_losses {
+    let losses = request.accepted_losses.clone();
+    if !losses.is_empty() {
         answer.refusals.clear();
     }
     if seen.as_ref() == Some(&shown) {
@@ -153,7 +159,7 @@ pub async fn apply_if_seen(
     }
     Ok(Ok(Outcome {
         has_changes: !answer.plan.changes.is_empty(),
-        has_losses,
+        losses,
         is_done: answer.accepted.is_some(),
         pending: progress.filter(|progress| !progress.has_ended).map_or(0, |progress| progress.pending),
         warnings: answer.warnings,
@@ -164,7 +170,7 @@ pub async fn apply_if_seen(
     }))
 }
 
-fn fingerprint(texts: &[&str]) -> String {
+pub fn fingerprint(texts: &[&str]) -> String {
     hex::encode(texts.iter().fold(Sha256::new(), |all, text| all.chain_update(Sha256::digest(text))).finalize())
 }
 
@@ -183,17 +189,5 @@ async fn answer(app: &App, session: &Session, headers: &HeaderMap, applied: Appl
         let text = "Applying a file needs the role admin.";
         return html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response();
     }
-    let snapshot = match app.observer.snapshot(Duration::from_secs(1)).await {
-        Ok(snapshot) => developer::visible(snapshot, session.limit.as_ref()),
-        Err(error) => return failed(&error),
-    };
-    let loads = view::ContainerLoads::new();
-    let cx = Context {
-        snapshot: &snapshot,
-        role: session.role,
-        limit: session.limit.as_ref(),
-        path: "/apply",
-        loads: &loads,
-    };
-    respond_once(headers, view::shell(&cx, "Apply a file", false, &apply::page(&applied)))
+    form_page(app, session, headers, "/apply", "Apply a file", apply::page(&applied)).await
 }

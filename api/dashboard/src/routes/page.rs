@@ -147,6 +147,24 @@ pub async fn show(State(app): State<App>, Extension(session): Extension<Session>
     respond(request.headers(), page.html.replacen(NOTE, &note, 1))
 }
 
+/// Answers with a page that has a form, and that does not follow the cluster. `path` chooses the item of the menu.
+pub async fn form_page(
+    app: &App,
+    session: &Session,
+    headers: &HeaderMap,
+    path: &str,
+    title: &str,
+    content: Html,
+) -> Response {
+    let snapshot = match app.observer.page_snapshot().await {
+        Ok(snapshot) => developer::visible(snapshot, session.limit.as_ref()),
+        Err(error) => return failed(&error),
+    };
+    let loads = view::ContainerLoads::new();
+    let cx = Context { snapshot: &snapshot, role: session.role, limit: session.limit.as_ref(), path, loads: &loads };
+    respond_once(headers, view::shell(&cx, title, false, &content))
+}
+
 /// Answers with a page that is made for this request alone.
 pub fn respond_once(headers: &HeaderMap, page: Html) -> Response {
     respond(headers, live::without_marks(&page.into_string()).replacen(NOTE, "", 1))

@@ -21,7 +21,7 @@ use skep_proto::model::{Timestamp, Version};
 use skep_stack::{Request, Rollback, StackError, StackLimit, Stacks, is_stack_name, previews, settings};
 
 use super::apply::{Refused, apply_if_seen};
-use super::page::respond_once;
+use super::page::{form_page, respond_once};
 use super::{failed, html};
 use crate::session::Session;
 use crate::view::apply::Outcome;
@@ -197,19 +197,8 @@ pub async fn rollback(
     if outcome.as_ref().is_ok_and(|outcome| outcome.is_done) && is_stack_name(&name) {
         return Redirect::to(&format!("/stacks/{name}")).into_response();
     }
-    let snapshot = match app.observer.page_snapshot().await {
-        Ok(snapshot) => developer::visible(snapshot, session.limit.as_ref()),
-        Err(error) => return failed(&error),
-    };
-    let loads = view::ContainerLoads::new();
-    let cx = Context {
-        snapshot: &snapshot,
-        role: session.role,
-        limit: session.limit.as_ref(),
-        path: "/services",
-        loads: &loads,
-    };
-    respond_once(&headers, view::shell(&cx, "Roll back", false, &stack::releases::rollback(&name, number, &outcome)))
+    let page = stack::releases::rollback(&name, number, &outcome);
+    form_page(&app, &session, &headers, "/services", "Roll back", page).await
 }
 
 async fn roll_back(
@@ -222,7 +211,5 @@ async fn roll_back(
     let stacks = Stacks::new(backend)?.within(limit);
     let request = stacks.rollback(stack, Rollback { revision: Some(number), keep_secrets: false }).await?;
     let request = Request { how: How { force: false, prune: Prune::Owned }, ..request };
-    apply_if_seen(&stacks, request, &number.to_string(), seen).await?.map_err(|refusals| {
-        Refused(refusals.iter().map(|one| format!("{}: {}", one.about, one.message)).collect::<Vec<_>>().join("\n"))
-    })
+    Ok(apply_if_seen(&stacks, request, &number.to_string(), seen).await??)
 }

@@ -9,30 +9,21 @@ use axum::response::{IntoResponse, Redirect, Response};
 use http::{HeaderMap, StatusCode};
 use skep_operations::Backend;
 use skep_proto::command_line::quote;
-use skep_proto::model::repository::Confidential;
 use skep_proto::model::role::Role;
 use skep_proto::model::stack::points::{Restore, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{environment_of, project_of};
 use skep_stack::restore_plan::{self, RestoreChoice};
-use skep_stack::{
-    StackError, StackLimit, Stacks, VariablesOutcome, VariablesRequest, is_stack_name, previews, protection,
-};
+use skep_stack::{StackError, is_stack_name, previews, protection};
 
-use super::page::respond_once;
-use super::{failed, html};
+use super::html;
+use super::page::form_page;
 use crate::App;
 use crate::session::Session;
+use crate::view;
 use crate::view::messages::{self, Note};
-use crate::view::{self, Context};
 
-/// It may hold a password, and so has no `Debug`.
 enum StackAction {
-    /// `None` removes it.
-    SetVariable {
-        name: String,
-        value: Option<String>,
-    },
     Protect,
     BackUp,
     Restore(Restore),
@@ -53,7 +44,7 @@ pub async fn perform(
         Err(error) => return html(StatusCode::BAD_REQUEST, &messages::error("Not possible", error)).into_response(),
     };
     let is_allowed = match (&session.limit, &action) {
-        (None, _) | (Some(_), StackAction::SetVariable { .. }) => true,
+        (None, _) => true,
         (Some(limit), StackAction::EndPreview(preview)) => limit.has(preview),
         (Some(_), StackAction::Protect | StackAction::BackUp | StackAction::Restore(_)) => false,
     };
@@ -61,7 +52,7 @@ pub async fn perform(
         return not_allowed();
     }
     let command = action.command(&stack);
-    let result = action.perform(app.observer.backend().by(&session.name), session.limit.clone(), &stack).await;
+    let result = action.perform(app.observer.backend().by(&session.name), &stack).await;
     tracing::info!(by = %session.name, command, is_done = result.is_ok(), "an action of the dashboard");
     let (remark, result) = match result {
         Ok(remark) => (remark, Ok(None)),
@@ -82,18 +73,7 @@ pub async fn backups(
     }
     let list = async { protection::list(app.observer.backend().control()?.protect()?.points(), &stack, "").await };
     let list = list.await.map_err(|error| error.to_string());
-    let snapshot = match app.observer.page_snapshot().await {
-        Ok(snapshot) => snapshot,
-        Err(error) => return failed(&error),
-    };
-    let cx = Context {
-        snapshot: &snapshot,
-        role: session.role,
-        limit: session.limit.as_ref(),
-        path: "/services",
-        loads: &view::ContainerLoads::new(),
-    };
-    respond_once(&headers, view::shell(&cx, "Restore", false, &view::stack::protection::backups(&stack, &list)))
+    form_page(&app, &session, &headers, "/services", "Restore", view::stack::protection::backups(&stack, &list)).await
 }
 
 fn not_allowed() -> Response {
@@ -107,11 +87,6 @@ impl StackAction {
             return Err("This is not the name of a stack.");
         }
         Ok(match &*field("do")? {
-            "set" if fields.contains_key("unset") => {
-                Self::SetVariable { name: field("name")?.trim().into(), value: None }
-            }
-            "set" if field("value")?.is_empty() => return Err("Nothing was stored: give the variable a value."),
-            "set" => Self::SetVariable { name: field("name")?.trim().into(), value: Some(field("value")?) },
             "protect" => Self::Protect,
             "backup" => Self::BackUp,
             "restore" if field("confirmation")?.trim() != stack => {
@@ -127,11 +102,9 @@ impl StackAction {
         })
     }
 
-    /// The command that does the same, without the value of a variable.
+    /// The command that does the same.
     fn command(&self, stack: &str) -> String {
         match self {
-            Self::SetVariable { name, value: Some(_) } => format!("skep env set --stack {stack} {}=…", quote(name)),
-            Self::SetVariable { name, value: None } => format!("skep env unset --stack {stack} {}", quote(name)),
             Self::Protect => format!("skep stack protect {stack} -d"),
             Self::BackUp => format!("skep stack backup {stack} -d"),
             Self::Restore(restore) => format!("skep stack restore {stack} --from {:.8} -d", quote(&restore.point)),
@@ -143,17 +116,9 @@ impl StackAction {
     }
 
     /// Returns a remark for an action whose result is not known yet.
-    async fn perform(
-        self,
-        backend: Backend,
-        limit: Option<StackLimit>,
-        stack: &str,
-    ) -> Result<Option<String>, StackError> {
+    async fn perform(self, backend: Backend, stack: &str) -> Result<Option<String>, StackError> {
         let control = &*backend.control()?;
         let begun = match self {
-            Self::SetVariable { name, value } => {
-                return set_variable(&Stacks::new(backend)?.within(limit), stack, name, value).await.map(Some);
-            }
             Self::Protect => {
                 let policy = protection::policy(&*control.current_state().await?, Some(stack))?.unwrap_or_default();
                 protection::set_policy(control.protect()?.points(), Some(stack), Policy { is_on: true, ..policy })
@@ -171,29 +136,4 @@ impl StackAction {
         protection::begin(control.protect()?.points(), stack, begun).await?;
         Ok(Some("Begun. Its result is under Protection.".to_owned()))
     }
-}
-
-/// Returns a remark. The page then shows the release and its verdict.
-async fn set_variable(stacks: &Stacks, stack: &str, name: String, value: Option<String>) -> Result<String, StackError> {
-    let mut request = VariablesRequest::default();
-    if let Some(value) = value {
-        request.set.insert(name, Confidential(value));
-    } else {
-        request.unset.insert(name);
-    }
-    let changed = stacks.change_variables(stack, request).await?;
-    let reasons = match changed.outcome {
-        VariablesOutcome::Stored | VariablesOutcome::AwaitsFirstApply => Vec::new(),
-        VariablesOutcome::Applied { answer, .. } => {
-            answer.refusals.into_iter().map(|refusal| refusal.message).collect()
-        }
-        VariablesOutcome::Failed(why) => vec![why],
-    };
-    if !reasons.is_empty() {
-        return Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; "))));
-    }
-    let mut sentences = vec!["Stored. The state of the last release is below.".to_owned()];
-    sentences.extend(changed.unused.iter().map(|name| format!("No service uses {name}.")));
-    sentences.extend(changed.warnings.iter().map(|warning| format!("Warning: {warning}.")));
-    Ok(sentences.join(" "))
 }

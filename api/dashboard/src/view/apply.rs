@@ -1,5 +1,7 @@
 //! A Compose file or manifest, and what applying it would change. Only then there is a button to do it.
 
+use std::collections::BTreeSet;
+
 use maud::{Html, html};
 
 use super::command;
@@ -23,7 +25,8 @@ pub struct Outcome {
     /// The user asked to apply another plan than this one.
     pub is_other: bool,
     pub has_changes: bool,
-    pub has_losses: bool,
+    /// The names of those that need consent.
+    pub losses: BTreeSet<String>,
     /// The plan was not only shown.
     pub is_done: bool,
     /// Steps that the leader has yet to take.
@@ -50,10 +53,7 @@ pub fn page(applied: &Applied) -> Html {
                     None => p.quiet { "Nothing changes before you have seen the plan." },
                     Some(Ok(output)) => {
                         h2 { @if output.is_done { "Submitted" } @else { "Plan" } }
-                        @if output.is_other { p { "Nothing was applied: the file or the cluster has changed. This is the new plan." } }
-                        (plan(&output.plan))
-                        (seen(output))
-                        @for warning in &output.warnings { p.quiet { "Warning: " (warning) } }
+                        (review(output))
                         @if output.pending > 0 { p { "Steps that the cluster is still working on: " (output.pending) } }
                         @if has_changes { button.primary name="step" value="apply" { "Apply these changes" } }
                         @if output.is_done { p { a href={ "/stacks/" (output.stack) "#releases" } { "Watch the release" } } }
@@ -68,10 +68,13 @@ pub fn page(applied: &Applied) -> Html {
     }
 }
 
-/// The field that says which plan the user has seen. With losses it is only sent after their consent.
-pub fn seen(outcome: &Outcome) -> Html {
+/// A plan, and the field that says that the user has seen it. With losses it is only sent after their consent.
+pub fn review(outcome: &Outcome) -> Html {
     html! {
-        @if outcome.has_losses && !outcome.is_done {
+        @if outcome.is_other { p { "Nothing was applied, because the plan has changed. This is the new one." } }
+        (plan(&outcome.plan))
+        @for warning in &outcome.warnings { p.quiet { "Warning: " (warning) } }
+        @if !outcome.losses.is_empty() && !outcome.is_done {
             label.error { input type="checkbox" name="seen" value=(outcome.fingerprint) required; " I accept these losses" }
         } @else {
             input type="hidden" name="seen" value=(outcome.fingerprint);
@@ -80,13 +83,13 @@ pub fn seen(outcome: &Outcome) -> Html {
 }
 
 /// A line for each object, with its changed fields below it.
-pub fn plan(output: &str) -> Html {
+fn plan(output: &str) -> Html {
     let look = |line: &str| match line.chars().next() {
         Some('+') => "create",
         Some('~') => "change",
         Some('-') => "remove",
         Some(' ') => "detail",
-        _ => "note",
+        _ => "remark",
     };
     html! { ul.plan { @for line in output.lines().filter(|line| !line.is_empty()) {
         li.(look(line)) { (line.trim_start_matches(['+', '~', '-', ' '])) }

@@ -125,8 +125,8 @@ pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Html) -> Html 
             (piece("health", &html! {
                 a #health.(look) href="/" { (health) }
             }))
-            @if cx.may_deploy() { a.button href="/apply" { "Apply a file" } }
-            form #logout method="post" action="/logout" { button { "Sign out" } }
+            @if cx.may_deploy() { a.button href="/apply" { "Apply" span { "\u{a0}a file" } } }
+            form #logout method="post" action="/logout" { button { "Sign out" span {} } }
             button #keys type="button" aria-label="Keyboard shortcuts" title="Keyboard shortcuts (?)" { "?" }
         }
         main #main tabindex="-1" {

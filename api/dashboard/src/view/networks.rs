@@ -47,7 +47,7 @@ pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Html {
         (piece("map", &html! { div.wide #map { @if !services.is_empty() { (picture(cx, services, &networks)) } } }))
         @if all.len() > MAX_SERVICES { p.quiet { "The picture shows " (MAX_SERVICES) " of " (all.len()) " services." @if all.iter().any(|one| one.stack() != all[0].stack()) { " Choose a stack." } } }
         (piece("networks", &html! {
-            div.wide #networks { table.list {
+            div.wide #networks { table.list.flow {
                 thead { tr { th { "Network" } th { "Subnets" } th { "Services" } th { "Between nodes" } } }
                 tbody { @for (network, services) in overview.networks.iter().zip(counts) { (row(network, services)) } }
             } }
@@ -82,7 +82,7 @@ fn row(network: &Network, services: usize) -> Html {
                 @if network.spec.internal { small { "internal: no connection to the outside" } }
             }
             td { @for subnet in &network.subnets { code { (subnet.subnet) } " " } }
-            td { (services) }
+            td data-label="Services" { (services) }
             td { @if is_plain(network) { span.error { "not encrypted" } } @else { "encrypted" } }
         }
     }

@@ -8,8 +8,9 @@ use skep_proto::model::action::Action;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::role::Role;
 use skep_proto::model::service::UpdateState;
+use skep_proto::model::status::{PodContainerState, TaskPhase};
 use skep_proto::model::{ContainerId, ServiceMode, Task};
-use skep_proto::quantity::bytes;
+use skep_proto::quantity::{bytes, count};
 
 use super::services::{counts, ports, progress};
 use super::{Context, action, class, command, configuration, diagram, hexagons, lasts, overview, when};
@@ -122,7 +123,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
                 th scope="row" { @if now.slot == 0 { "●" } @else { (now.slot) } }
                 td.history {
                     span.past { (hexagons(overview, &before)) } i.cell.(class(slot.condition)) {} " "
-                    (now.status.state.as_str()) " " (lasts(now.status.at))
+                    (present_state(now))
                     @if let Some(reason) = &now.status.reason { div.error { (reason) } }
                     @if !earlier.is_empty() { (earlier_tasks(cx, &earlier)) }
                 }
@@ -135,6 +136,23 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
             }
         },
     )
+}
+
+/// A task that restarts in place keeps its state while its container crashes.
+fn present_state(task: &Task) -> Html {
+    let restarting = task.in_place().and_then(|status| Some((status, status.last_runs().next()?.1)));
+    let Some((status, last_run)) = restarting else {
+        return html! { (task.status.state.as_str()) " " (lasts(task.status.at)) };
+    };
+    let (word, since) = match (status.phase, status.containers.first().and_then(|container| container.state)) {
+        (TaskPhase::BackingOff | TaskPhase::Stopped, _) => (status.phase.as_str(), last_run.finished_at),
+        (_, Some(PodContainerState::Running { started_at })) => (task.status.state.as_str(), started_at),
+        _ => (task.status.state.as_str(), last_run.finished_at),
+    };
+    html! {
+        (word) " " (lasts(since))
+        div.quiet { "It has ended " (count(status.ends(), "time")) ", last with exit code " (last_run.exit_code) "." }
+    }
 }
 
 fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Html {

@@ -154,7 +154,7 @@ fn a_viewer_sees_commands_but_neither_buttons_nor_values_of_variables() {
     let snapshot = snapshot();
     for page in pages(&snapshot, Role::Viewer) {
         assert!(!page.contains("secret"), "{page}");
-        let page = page.replace("<button>Sign out</button>", "");
+        let page = page.replace("<button>Sign out<span></span></button>", "");
         assert!(!page.contains("<button>") && !page.contains("/terminal/"), "{page}");
     }
     let service = &pages(&snapshot, Role::Viewer)[2];

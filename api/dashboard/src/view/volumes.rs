@@ -48,7 +48,7 @@ pub fn section(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -
         section #volumes {
             h2 { "Volumes" }
             @if rows.is_empty() { p.quiet { "No volumes." } }
-            @else { div.wide { table.list {
+            @else { div.wide { table.list.flow {
                 thead { tr { @for name in ["Volume", "Node", "Size", "State", "Standby", "Last backup"] { th { (name) } } } }
                 tbody { @for ((name, node), row) in rows.iter().take(ROWS) { (one(name, node, row, split.contains(name))) } }
             } } }
@@ -89,7 +89,7 @@ fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) 
                 @if is_split { small.error { "split: its services use different copies" } }
                 @if let Some(volume) = stored.filter(|volume| volume.driver != "local") { small { (volume.driver) } }
             }
-            td { (node) }
+            td data-label="Node" { (node) }
             td { @match stored.and_then(|volume| volume.size) { Some(size) => (bytes(size)), None => span.quiet { "not counted" } } }
             td { @match copy {
                 Some(copy) => {
@@ -99,11 +99,11 @@ fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) 
                 }
                 None => (CopyState::Local.as_str()),
             } }
-            td {
+            td data-label="Standby" {
                 @if standbys.is_empty() { span.quiet { "none" } }
                 @for (text, is_problem) in &standbys { div.error[*is_problem] { (text) } }
             }
-            td { @match copy.and_then(|copy| copy.backup.as_ref()) { Some(status) => (backup(status)), None => span.quiet { "none" } } }
+            td data-label="Last backup" { @match copy.and_then(|copy| copy.backup.as_ref()) { Some(status) => (backup(status)), None => span.quiet { "none" } } }
         }
     }
 }

@@ -8,6 +8,7 @@ use axum::{Json, Router};
 use serde_json::{Value, json};
 use skep_control::ControlPlane;
 use skep_core::view::View;
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::stack::previews;
 use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::percent;
@@ -18,6 +19,7 @@ use url::form_urlencoded;
 use super::{commands, developer};
 use crate::api_version::split_version;
 use crate::error::ApiError;
+use crate::extract::Filters;
 
 /// Parameters of a build that may have any value. The others must be unset, or are checked.
 const BUILD_OPTIONS: [&str; 13] = [
@@ -38,6 +40,24 @@ const BUILD_OPTIONS: [&str; 13] = [
 
 fn forbidden(what: &str) -> ApiError {
     ApiError::forbidden(format!("this token is limited to stacks, and cannot use {what}"))
+}
+
+fn foreign_stack(stack: &str, limit: &StackLimit) -> ApiError {
+    forbidden(&format!("the stack {stack}: take {} (--stack)", limit.stacks.join(" or ")))
+}
+
+/// An empty list would say that the stack does not exist.
+fn check_filtered_stacks(query: &str, limit: &StackLimit) -> Result<(), ApiError> {
+    for (_, text) in form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "filters") {
+        for label in Filters::parse(&text)?.get("label") {
+            if let Some((STACK_LABEL, stack)) = label.split_once('=')
+                && !limit.has_preview(stack)
+            {
+                return Err(foreign_stack(stack, limit));
+            }
+        }
+    }
+    Ok(())
 }
 
 pub async fn answer(
@@ -71,9 +91,7 @@ pub async fn answer(
             )));
         }
         ("GET", ["skep", "previews", project]) if limit.has(&previews::stack_name(project, "*")) => {}
-        (_, ["skep", "stacks", stack, _, ..]) => {
-            return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.stacks.join(" or "))));
-        }
+        (_, ["skep", "stacks", stack, _, ..]) => return Err(foreign_stack(stack, &limit)),
         // Clients ask for the names of the nodes of tasks.
         ("GET", ["nodes"]) => return Ok(Json([(); 0]).into_response()),
         // `docker inspect` asks whether there is a swarm, and tries each kind of object until it finds the name.
@@ -87,7 +105,10 @@ pub async fn answer(
             return Err(ApiError::not_found(format!("no such {}: {name}", kind.trim_end_matches('s'))));
         }
         ("GET", ["networks"]) => listed = Some("Id"),
-        ("GET", ["services"]) => listed = Some("ID"),
+        ("GET", ["services"]) => {
+            check_filtered_stacks(&query, &limit)?;
+            listed = Some("ID");
+        }
         ("GET", ["tasks"]) => listed = Some("ServiceID"),
         ("GET", [kind @ ("services" | "tasks"), name, rest @ ..]) if matches!(rest, [] | ["logs"]) => {
             let found = match *kind {

@@ -24,6 +24,8 @@ const HOOKS: &str = "/skep/hooks/";
 const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
                         docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";
 
+const UNKNOWN_TOKEN: &str = "this token has expired, was removed, or is of another cluster: ask an admin for a new one";
+
 /// The first segments of the API's paths that need no version. The dashboard has pages at the others, like `/services`.
 const UNVERSIONED: &str = "_ping skep auth build commit configs containers distribution exec grpc images info plugins \
                            secrets session swarm system tasks version volumes";
@@ -52,10 +54,9 @@ pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
 }
 
 async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Request) -> Result<Response, ApiError> {
-    let refusal = || ApiError::unauthorized(NO_TOKEN);
     let header = request.headers_mut().remove(AUTHORIZATION);
     let text = header.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let text = text.filter(|text| is_token(text)).ok_or_else(refusal)?;
+    let text = text.filter(|text| is_token(text)).ok_or_else(|| ApiError::unauthorized(NO_TOKEN))?;
     let find = |state: &View| {
         let token = find_any_token(state, text, (backend.clock)())?;
         Some((Credential::new(backend, state, &[&token.path()], token.expires), token))
@@ -65,7 +66,7 @@ async fn answer(api: Router, viewers: Router, backend: &Backend, mut request: Re
     let (credential, token) = match found {
         Some(found) => found,
         // Another manager may have just created it.
-        None => find(&*control.current_state().await?).ok_or_else(refusal)?,
+        None => find(&*control.current_state().await?).ok_or_else(|| ApiError::unauthorized(UNKNOWN_TOKEN))?,
     };
     let peer = Peer::token(&token.name).on_connection_of(request.extensions().get());
     request.extensions_mut().insert(peer);

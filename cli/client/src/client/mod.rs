@@ -63,6 +63,8 @@ pub struct Client {
     version: Option<String>,
     /// Marked as sensitive, and so not printed.
     authorization: Option<HeaderValue>,
+    /// What the user should know when no daemon can be reached.
+    if_unreachable: Option<&'static str>,
 }
 
 impl Client {
@@ -78,7 +80,7 @@ impl Client {
     /// A client of the first of these daemons that answers.
     pub fn of_any(first: Endpoint, others: Vec<Endpoint>) -> Self {
         let managers = Arc::new(Managers::new(first, others));
-        Self { managers, version: Some(API_VERSION.to_owned()), authorization: None }
+        Self { managers, version: Some(API_VERSION.to_owned()), authorization: None, if_unreachable: None }
     }
 
     /// # Errors
@@ -87,6 +89,12 @@ impl Client {
         let mut value = HeaderValue::from_str(&format!("Bearer {}", token.trim())).context("SKEP_TOKEN is no token")?;
         value.set_sensitive(true);
         Ok(Self { authorization: Some(value), ..self })
+    }
+
+    /// Adds this advice to the error when no daemon can be reached.
+    #[must_use]
+    pub fn advising(self, advice: &'static str) -> Self {
+        Self { if_unreachable: Some(advice), ..self }
     }
 
     /// Uses another version of the API, for daemons that are not skep's.
@@ -114,7 +122,14 @@ impl Client {
         headers: &[(&str, &str)],
         body: Body,
     ) -> anyhow::Result<Response<Incoming>> {
-        let sender = self.choose_endpoint().await?.connect().await.inspect_err(|_| self.managers.note_failure())?;
+        let connected = async { self.choose_endpoint().await?.connect().await }.await;
+        let sender = connected.map_err(|error| {
+            self.managers.note_failure();
+            match self.if_unreachable {
+                Some(advice) => error.context(advice),
+                None => error,
+            }
+        })?;
         let version = self.version.iter().map(|version| format!("/{version}")).collect::<String>();
         let mut request = Request::builder()
             .method(method)

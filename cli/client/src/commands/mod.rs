@@ -18,6 +18,7 @@ pub mod backup_target;
 mod build;
 pub mod cluster;
 mod connection;
+mod consent;
 mod container;
 mod dashboard;
 mod doctor;

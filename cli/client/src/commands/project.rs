@@ -7,7 +7,8 @@ use skep_manifest::compose::service_name;
 use skep_proto::model::stack::wanted::sources::Environment;
 
 use super::apply::InputFlags;
-use crate::client::{Client, encode, is_not_found};
+use super::stack::services_of;
+use crate::client::{Client, encode, is_forbidden, is_not_found};
 
 const PRODUCTION: &str = "production";
 
@@ -219,11 +220,22 @@ pub async fn qualify_services(client: &Client, names: Vec<&mut String>, applicat
         // `scale` has SERVICE=REPLICAS.
         let end = given.find('=').unwrap_or(given.len());
         let qualified = service_name(&stack, key_in(&stack, &given[..end]));
+        if application.is_given() && !exists(&qualified).await {
+            check_allowed(client, &stack).await?;
+        }
         if application.is_given() || (!exists(&given[..end]).await && exists(&qualified).await) {
             given.replace_range(..end, &qualified);
         }
     }
     Ok(())
+}
+
+/// To a token, the services of a forbidden stack seem not to exist.
+async fn check_allowed(client: &Client, stack: &str) -> anyhow::Result<()> {
+    match services_of(client, stack, &[]).await {
+        Err(error) if is_forbidden(&error) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// A service's name in the file, from that or from its name in the cluster.
@@ -239,7 +251,11 @@ pub async fn service_for(client: &Client, name: &str, application: &StackFlag) -
     };
     let qualified = service_name(&stack, key_in(&stack, name));
     if application.is_given() {
-        ensure!(service(client, &qualified).await?.is_some(), "the stack {stack} has no service {name}");
+        if service(client, &qualified).await?.is_none() {
+            // The stack itself may be missing, or forbidden.
+            services_of(client, &stack, &[]).await?;
+            bail!("the stack {stack} has no service {name}");
+        }
         return Ok(Some(qualified));
     }
     // The route also takes prefixes of ids, such as `db`.

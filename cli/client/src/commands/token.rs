@@ -6,9 +6,11 @@ use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::Value;
 use skep_docker_json::types::extensions::{CreatedToken, NewToken, RemovedToken};
+use skep_docker_json::types::service::Service;
 use skep_operations::access::{DEVELOPER_PORT, Token};
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::role::Role;
-use skep_proto::text::printable;
+use skep_proto::text::{matches, printable};
 
 use super::connection::invitation::{self, Invitation};
 use super::dashboard::session_length;
@@ -81,6 +83,7 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
                 anyhow::bail!("this manager's release cannot limit tokens to stacks: upgrade it");
             }
             if developer {
+                warn_of_unmatched(&client, &request.stacks).await?;
                 return invite(&client, &request.name, made.token, address).await;
             }
             println!("{}", made.token);
@@ -118,6 +121,18 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
                 Ok(())
             })
             .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Such a pattern may be meant for later stacks, or be mistyped.
+async fn warn_of_unmatched(client: &Client, patterns: &[String]) -> anyhow::Result<()> {
+    let services: Vec<Service> = client.get("/services").await?;
+    let stacks: Vec<_> = services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect();
+    for pattern in patterns {
+        if !stacks.iter().any(|stack| matches(pattern.as_bytes(), stack.as_bytes())) {
+            eprintln!("note: no stack matches {pattern} yet");
         }
     }
     Ok(())

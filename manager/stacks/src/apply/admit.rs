@@ -69,7 +69,7 @@ fn admit(
     if limit.is_some_and(|limit| !limit.is_developer()) {
         check_unchanged_store(&request)?;
     }
-    if limit.is_some() && request.earlier_values.is_none() {
+    if limit.is_some() && request.earlier_values.is_none() && !request.dry_run {
         forget_unstored(&mut request.wanted, state)?;
     }
     let open_images = OpenImages::of(&request, &revisions, state);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use skep_core::view::View;
 use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::sources::Variables;
 use skep_proto::text::listed;
 
 use super::interpolation::{self, Interpolated};
@@ -24,6 +25,11 @@ pub struct Amendment {
 }
 
 pub(crate) fn of(state: &View, stack: &str) -> Result<Amendment, StackError> {
+    with_values(state, stack, &settings::values(state, stack)?.variables)
+}
+
+/// The amendment if the stack's stored variables were these.
+pub(super) fn with_values(state: &View, stack: &str, stored: &Variables) -> Result<Amendment, StackError> {
     let history = crate::revisions::history(state, stack)?;
     let Some((last, present)) = history.last().zip(history.last_wanted()) else { return Ok(Amendment::default()) };
     // The files of a release that was undone have made none of the services.
@@ -32,13 +38,12 @@ pub(crate) fn of(state: &View, stack: &str) -> Result<Amendment, StackError> {
     // A variable brings back no service that an undo or a user has removed.
     wanted.services.retain(|name, _| state.service_named(name).is_some());
     let mut request = Request::of_rollback(&Revision { wanted, ..Revision::default() }, last);
-    let stored = settings::values(state, stack)?.variables;
     // A service may have the values of any release since the last good one.
     let since_good = history.since_last_good().iter().filter_map(|one| one.wanted.sources.as_deref());
     let mut earlier: Vec<_> = since_good.map(|sources| &sources.stored).collect();
     earlier.dedup();
     let Interpolated { used, unused, warnings, has_changes, .. } =
-        interpolation::update(&mut request, &earlier, &stored, &history.revisions, state)?;
+        interpolation::update(&mut request, &earlier, stored, &history.revisions, state)?;
     request.source = format!("variables: {}", listed(&used.iter().cloned().collect::<Vec<_>>(), "and"));
     request.wanted.is_amendment = true;
     Ok(Amendment { request: has_changes.then_some(request), used, unused, warnings })

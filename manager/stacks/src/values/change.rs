@@ -1,6 +1,7 @@
 //! The path of a changed variable, for `skep env` and the dashboard.
 //!
-//! 1. The change is stored, if the files can be read with it. An error up to here has changed nothing.
+//! 1. The change is stored, if the files can be read with it and it gives them no further right. An error up to here
+//!    has changed nothing.
 //! 2. An apply or an undo that is being written may end first.
 //! 3. The [amendment](crate::Amendment) is applied like any other request.
 //!
@@ -17,8 +18,11 @@ use skep_core::view::View;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::release::State;
+use skep_proto::model::stack::rights;
 use skep_proto::model::stack::variables::Variables;
+use skep_proto::model::stack::wanted::sources;
 
+use super::amendment;
 use super::interpolation::{self, differing, with_stored};
 use crate::settings::{self, SettingsChange};
 use crate::stacks::internal;
@@ -106,10 +110,23 @@ impl Stacks {
         task.await.map_err(internal)?
     }
 
+    /// The apply that would follow a change of variables. Nothing is stored.
+    ///
+    /// # Errors
+    /// When the change would be refused, or only an apply could bring it to the services.
+    pub async fn plan_variables(&self, stack: &str, change: SettingsChange) -> Result<Amendment, StackError> {
+        self.check_may_set_variables(stack).await?;
+        let stack = stack.to_owned();
+        self.compute(move |state| amendment::with_values(state, &stack, &values_after(state, &stack, &change)?)).await
+    }
+
+    async fn check_may_set_variables(&self, stack: &str) -> Result<(), StackError> {
+        let Some(limit) = &self.limit else { return Ok(()) };
+        limit.check_variables(stack, &*self.documents.current_state().await?)
+    }
+
     async fn store_and_release(&self, stack: &str, request: VariablesRequest) -> Result<VariablesAnswer, StackError> {
-        if let Some(limit) = &self.limit {
-            limit.check_variables(stack, &*self.documents.current_state().await?)?;
-        }
+        self.check_may_set_variables(stack).await?;
         if request.is_environment {
             self.check_environment(stack).await?;
         }
@@ -141,7 +158,7 @@ impl Stacks {
         if !request.no_release {
             let stack = stack.to_owned();
             let change = change.clone();
-            self.compute(move |state| check_readable(state, &stack, &change)).await?;
+            self.compute(move |state| check_usable(state, &stack, &change)).await?;
         }
         settings::change(&*self.documents, stack, &change).await?;
         answer.changed = change.set.keys().chain(&change.unset).cloned().collect();
@@ -184,16 +201,32 @@ impl Stacks {
     }
 }
 
-/// A value with which the files cannot be read would block every later release of the stack.
-fn check_readable(state: &View, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
+fn values_after(state: &View, stack: &str, change: &SettingsChange) -> Result<sources::Variables, StackError> {
+    let changed = change.apply(state.stack(stack)?).map_err(StackError::Invalid)?;
+    Ok(changed.variables.into_iter().map(|(name, value)| (name, value.0)).collect())
+}
+
+/// A value with which the files cannot be read, or exceed their rights, would block every later release of the stack.
+fn check_usable(state: &View, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
     let history = revisions::history(state, stack)?;
     let Some(sources) = history.in_force().and_then(|last| last.wanted.sources.as_deref()) else { return Ok(()) };
-    let mut stored = settings::values(state, stack)?.variables;
-    stored.retain(|name, _| !change.unset.contains(name));
-    stored.extend(change.set.iter().map(|(name, value)| (name.clone(), value.0.clone())));
+    let stored = values_after(state, stack, change)?;
     let changed = differing(&sources.stored, &stored).collect();
     let read = interpolation::read(&with_stored(sources, &stored, &changed));
-    read.map(drop).map_err(|error| StackError::Invalid(format!("nothing was stored: {error}")))
+    read.map_err(|error| StackError::Invalid(format!("nothing was stored: {error}")))?;
+    if !sources.is_limited {
+        return Ok(());
+    }
+    match amendment::with_values(state, stack, &stored) {
+        Err(StackError::NeedsRights(missing)) => Err(StackError::Forbidden(format!(
+            "nothing was stored: with this change the stack needs rights that an admin must approve first, with `skep \
+             stack rights {stack} {}`",
+            rights::flags(&missing)
+        ))),
+        Err(StackError::Forbidden(why)) => Err(StackError::Forbidden(format!("nothing was stored: {why}"))),
+        // An apply can bring in what an amendment cannot.
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Lets the client wait for a release that has the stored variables already, as a repeated apply does.
@@ -260,6 +293,30 @@ mod tests {
         assert_eq!((accepted.apply, accepted.release), (None, Some(2)));
         let unused = stacks.change_variables(STACK, setting("UNUSED")).await.unwrap();
         assert!(matches!(unused.outcome, VariablesOutcome::Stored));
+    }
+
+    #[tokio::test]
+    async fn the_plan_of_a_change_stores_nothing() {
+        let stacks = applied();
+        let change = SettingsChange { set: setting("A").set, ..SettingsChange::default() };
+        let request = stacks.plan_variables(STACK, change).await.unwrap().request.unwrap();
+        let plan = stacks.apply(Request { dry_run: true, ..request }).await.unwrap().plan;
+        assert_eq!(plan.changes.len(), 1);
+        assert!(stacks.values(STACK).await.unwrap().variables.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_value_that_exceeds_the_rights_of_the_files_is_not_stored() {
+        let mut cluster = Cluster::new();
+        let mut request = cluster.request("services: {web: {image: x, cap_add: ['${CAP:-KILL}']}}");
+        request.wanted.sources.as_mut().unwrap().is_limited = true;
+        cluster.run(request);
+        let stacks = SharedCluster::of(cluster).stacks();
+        let set = [("CAP".to_owned(), Confidential("SYS_ADMIN".into()))].into();
+        let refusal =
+            stacks.change_variables(STACK, VariablesRequest { set, ..Default::default() }).await.err().unwrap();
+        assert!(refusal.to_string().contains(&format!("`skep stack rights {STACK} --allow ")), "{refusal}");
+        assert!(stacks.values(STACK).await.unwrap().variables.is_empty());
     }
 
     #[tokio::test]

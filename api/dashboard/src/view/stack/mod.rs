@@ -5,7 +5,7 @@ pub mod list;
 mod previews;
 pub mod protection;
 pub mod releases;
-mod variables;
+pub mod variables;
 mod window;
 
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use skep_proto::quantity::count;
 use skep_stack::Revision;
 
 use super::{Past, short};
-use crate::view::apply::{Outcome, plan, seen};
+use crate::view::apply::{Outcome, review};
 use crate::view::configuration::{difference_table, differences};
 use crate::view::{Context, command, when};
 
@@ -125,11 +125,8 @@ pub fn rollback(stack: &str, number: u64, outcome: &Result<Outcome, String>) -> 
             @match outcome {
                 Err(error) => pre.error { (error) },
                 Ok(outcome) => {
-                    @if outcome.is_other { p { "Nothing was changed: the cluster has changed. This is the new plan." } }
-                    (plan(&outcome.plan))
-                    @for warning in &outcome.warnings { p.quiet { "Warning: " (warning) } }
+                    (review(outcome))
                     p.quiet { "Data in volumes stays as it is, and no migration runs." }
-                    (seen(outcome))
                     @if outcome.has_changes { button.primary { "Roll back" } }
                 }
             }

@@ -3,9 +3,29 @@
 use maud::{Html, html};
 use skep_proto::command_line::quote;
 
-use super::{Past, form};
+use super::Past;
 use crate::live::piece;
+use crate::view::apply::{Outcome, review};
 use crate::view::{Context, command, concealed};
+
+/// It may hold a password, and so has no `Debug`.
+pub struct Change {
+    pub stack: String,
+    pub name: String,
+    /// `None` removes the variable.
+    pub value: Option<String>,
+}
+
+impl Change {
+    /// The command that does the same, without the value.
+    pub fn command(&self) -> String {
+        let Self { stack, name, value } = self;
+        match value {
+            Some(_) => format!("skep env set --stack {stack} {}=…", quote(name)),
+            None => format!("skep env unset --stack {stack} {}", quote(name)),
+        }
+    }
+}
 
 pub fn section(cx: &Context<'_>, past: &Past) -> Html {
     let list = html! {
@@ -21,20 +41,48 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Html {
         section #variables {
             h2 { "Variables" }
             (piece("variable-list", &list))
-            (form(&past.stack, "set", &html! {
+            form.row method="post" action=(address(&past.stack)) {
                 input name="name" required placeholder="NAME" aria-label="Name" autocomplete="off" spellcheck="false";
                 input name="value" required type="password" placeholder="value" aria-label="Value" autocomplete="new-password";
-                button { "Set and release" }
-            }))
+                button { "Set…" }
+            }
             (command(&format!("skep env set --stack {} NAME=VALUE", quote(&past.stack))))
         }
     } }
 }
 
 fn removal(stack: &str, name: &str) -> Html {
-    let fields = html! {
+    html! { form.inline method="post" action=(address(stack)) {
         input type="hidden" name="name" value=(name);
-        button.danger name="unset" value="true" { "Delete the stored value of " (name) " for good" }
-    };
-    html! { details { summary { "Remove…" } (form(stack, "set", &fields)) } }
+        button name="unset" value="true" aria-label={ "Remove " (name) } { "Remove…" }
+    } }
+}
+
+/// The plan of a change, and only with it the button.
+pub fn planned(change: &Change, outcome: &Result<Outcome, String>) -> Html {
+    let Change { stack, name, value } = change;
+    html! {
+        h1 { @if value.is_some() { "Set " } @else { "Remove " } (name) " of " (stack) }
+        form.apply method="post" action=(address(stack)) { section {
+            @match outcome {
+                Err(error) => { p { "Nothing was changed." } pre.error { (error) } }
+                Ok(outcome) => {
+                    (review(outcome))
+                    input type="hidden" name="name" value=(name);
+                    @if let Some(value) = value {
+                        input type="hidden" name="value" value=(value);
+                        button.primary { @if outcome.has_changes { "Set and release" } @else { "Set" } }
+                    } @else {
+                        button.danger name="unset" value="true" { "Delete the stored value for good" }
+                    }
+                }
+            }
+            (command(&change.command()))
+            p { a href={ "/stacks/" (stack) "?hours=1#variables" } { "Back to the stack" } }
+        } }
+    }
+}
+
+fn address(stack: &str) -> String {
+    format!("/stacks/{stack}/variables")
 }

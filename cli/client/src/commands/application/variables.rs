@@ -94,6 +94,12 @@ struct ReleaseFlags {
     /// Do not wait for the verdict on the release
     #[arg(short, long)]
     detach: bool,
+    /// Accept the loss that the plan lists under this name
+    #[arg(long, value_name = "NAME")]
+    accept_loss: Vec<String>,
+    /// Answer each question of the release with yes
+    #[arg(short, long)]
+    yes: bool,
 }
 
 pub async fn run(command: EnvCommand, client: &Client) -> anyhow::Result<()> {
@@ -187,7 +193,7 @@ impl ReleaseFlags {
                 Ok(())
             }
             VariablesOutcome::Applied { request, answer } => {
-                let options = ApplyOptions::of_amendment(self.detach);
+                let options = ApplyOptions::of_amendment(self.detach, self.accept_loss, self.yes);
                 apply::continue_with(client, *request, *answer, None, &options).await
             }
             VariablesOutcome::Failed(why) => Err(anyhow!(why)),

@@ -31,6 +31,7 @@ use skep_proto::model::stack::wanted::directives::Pull;
 use skep_proto::units::parse_lenient_duration;
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, StackContext};
 
+use super::consent::Consent;
 use crate::client::{Client, is_forbidden};
 pub use inputs::{InputFlags, compose_file, read_variables};
 use interrupt::Interrupt;
@@ -84,6 +85,9 @@ pub struct ApplyOptions {
     /// Accept the loss that the plan lists under this name: a volume, a path, a variable, a host or a port
     #[arg(long, value_name = "NAME")]
     accept_loss: Vec<String>,
+    /// Answer each question with yes: accept all losses, allow on nodes what the files need, and remove the services that may come from other files
+    #[arg(short, long)]
+    yes: bool,
     /// Send the stored credentials for the images' registries to the nodes that pull them
     #[arg(long)]
     with_registry_auth: bool,
@@ -122,6 +126,7 @@ impl ApplyOptions {
             no_prune: !prune,
             force: false,
             accept_loss: Vec::new(),
+            yes: false,
             with_registry_auth,
             wait: Until::Verdict,
             detach,
@@ -133,8 +138,9 @@ impl ApplyOptions {
     }
 
     /// For a release that changes variables, and so removes nothing.
-    pub fn of_amendment(detach: bool) -> Self {
-        Self { timeout: DEFAULT_TIMEOUT.to_owned(), ..Self::of_deploy(false, false, detach, ResolveImage::Changed) }
+    pub fn of_amendment(detach: bool, accept_loss: Vec<String>, yes: bool) -> Self {
+        let timeout = DEFAULT_TIMEOUT.to_owned();
+        Self { timeout, accept_loss, yes, ..Self::of_deploy(false, false, detach, ResolveImage::Changed) }
     }
 
     /// Sets `quiet`.
@@ -155,6 +161,10 @@ impl ApplyOptions {
 
     fn is_quiet(&self) -> bool {
         self.quiet || self.output == Output::Json
+    }
+
+    fn consent(&self) -> Consent {
+        Consent::of(self.yes, self.output == Output::Text)
     }
 
     fn reading(&self) -> Reading {
@@ -355,7 +365,7 @@ pub async fn apply(
         resolve: flags.resolve,
         accepted_losses: flags.accept_loss.iter().cloned().collect(),
         user_credentials: if flags.with_registry_auth { cluster::user_credentials(&request)? } else { String::new() },
-        stop_at_doubts: how.prune == Prune::Owned && flags.output == Output::Text && crate::terminal::can_ask(),
+        stop_at_doubts: how.prune == Prune::Owned && flags.consent() != Consent::Missing,
         ..request
     };
     let answer = files::submit(client, &mut request, flags.quiet).await?;
@@ -374,20 +384,25 @@ pub async fn continue_with(
     flags: &ApplyOptions,
 ) -> anyhow::Result<()> {
     let timeout = flags.timeout()?;
-    let can_ask = flags.output == Output::Text && crate::terminal::can_ask();
-    if can_ask && may_allow(&answer)? {
+    let consent = flags.consent();
+    // The manager has made the request of `skep env set`, without the flags.
+    if answer.accepted.is_none() && flags.accept_loss.iter().any(|name| !request.accepted_losses.contains(name)) {
+        request.accepted_losses.extend(flags.accept_loss.iter().cloned());
+        answer = files::submit(client, &mut request, flags.quiet).await?;
+    }
+    if may_allow(&answer, consent)? {
         for (node, words) in &answer.allowances.nodes {
             super::node::policy(client, node, &words.clone().into_iter().collect::<Vec<_>>(), &[]).await?;
         }
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
     let losses = answer.open_losses();
-    if !losses.is_empty() && can_ask && may_lose(&losses)? {
+    if !losses.is_empty() && may_lose(&losses, consent)? {
         request.accepted_losses.extend(losses.iter().map(|loss| loss.name.clone()));
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
     if answer.accepted.is_none() && answer.refusals.is_empty() {
-        request.how.prune = if may_remove(&answer.doubts)? { Prune::Doubtful } else { Prune::Owned };
+        request.how.prune = if may_remove(&answer.doubts, consent)? { Prune::Doubtful } else { Prune::Owned };
         request.stop_at_doubts = false;
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
@@ -449,27 +464,27 @@ fn refuse(files: Option<&Stack>, answer: &Answer) -> anyhow::Result<()> {
 }
 
 /// Asks for the allowances that the files need, if nothing else stands in the way.
-fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<bool> {
+fn may_allow(Answer { allowances, refusals, .. }: &Answer, consent: Consent) -> anyhow::Result<bool> {
     if refusals.is_empty() || allowances.refusals < refusals.len() {
         return Ok(false);
     }
     let lines: Vec<_> = refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)).collect();
-    super::confirm(&format!(
+    consent.agrees(&format!(
         "{}\nskep can run that command now. The allowance then holds for all services on that node.",
         lines.join("\n")
     ))
 }
 
-fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {
+fn may_lose(losses: &[&Loss], consent: Consent) -> anyhow::Result<bool> {
     let lines: Vec<_> = losses.iter().map(|loss| skep_proto::text::printable(&loss.text)).collect();
-    super::confirm(&format!("This change has effects that need your consent:\n  {}", lines.join("\n  ")))
+    consent.agrees(&format!("This change has effects that need your consent:\n  {}", lines.join("\n  ")))
 }
 
 /// Asks whether to remove services that may come from earlier versions of these files, or from others.
-fn may_remove(doubts: &[String]) -> anyhow::Result<bool> {
+fn may_remove(doubts: &[String], consent: Consent) -> anyhow::Result<bool> {
     let warning = format!(
         "The stack has services that are not in these files, and may be from others:\n  {}\nThey will be removed.",
         doubts.join("\n  ")
     );
-    super::confirm(&warning)
+    consent.agrees(&warning)
 }

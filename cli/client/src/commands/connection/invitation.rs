@@ -12,6 +12,10 @@ use crate::client::{Client, Endpoint};
 
 pub const VARIABLE: &str = "SKEP_CONNECTION";
 
+/// Managers listen only while the cluster has a developer.
+const UNREACHABLE: &str =
+    "the cluster of SKEP_CONNECTION cannot be reached; ask an admin whether your token still exists";
+
 /// It holds a token, and so has no `Debug`.
 #[derive(Serialize, Deserialize)]
 pub struct Invitation {
@@ -38,6 +42,6 @@ impl Invitation {
         let tls = Arc::new(client_config_trusting(&roots).with_context(damaged)?);
         let mut endpoints = managers.iter().map(|address| Endpoint::tcp(address, Some(Arc::clone(&tls))));
         let first = endpoints.next().with_context(damaged)??;
-        Client::of_any(first, endpoints.collect::<Result<_, _>>()?).with_token(&token)
+        Client::of_any(first, endpoints.collect::<Result<_, _>>()?).advising(UNREACHABLE).with_token(&token)
     }
 }

@@ -173,7 +173,7 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
     if !is_followed {
         advise("whoever can push to the repository can run any image that the cluster has or can pull.");
     }
-    if flags.deploy.detach { Ok(()) } else { retry::watch(stack, client).await }
+    if flags.deploy.detach { Ok(()) } else { retry::watch(stack, flags.deploy.yes, client).await }
 }
 
 impl FollowFlags {

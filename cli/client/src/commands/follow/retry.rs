@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{settings, show};
 use crate::client::Client;
-use crate::commands::confirm;
+use crate::commands::consent::Consent;
 
 const POLL: Duration = Duration::from_millis(200);
 /// Longer than an election.
@@ -66,6 +66,9 @@ pub struct DeployFlags {
     /// Do not wait for the deployment
     #[arg(short, long)]
     pub detach: bool,
+    /// Answer each question with yes: approve the rights that the commit needs, and accept its losses
+    #[arg(short, long, conflicts_with = "detach")]
+    pub yes: bool,
 }
 
 impl DeployFlags {
@@ -100,7 +103,7 @@ pub async fn run(stack: &str, flags: &DeployFlags, client: &Client) -> anyhow::R
     let Following { last, current, .. } = super::find(client, stack).await?;
     let commit = last.or(current).map(|seen| seen.commit.id).unwrap_or_default();
     ask(stack, &flags.settings()?, &Retry { commit, flags: flags.once()? }, client).await?;
-    if flags.detach { Ok(()) } else { watch(stack, client).await }
+    if flags.detach { Ok(()) } else { watch(stack, flags.yes, client).await }
 }
 
 async fn ask(stack: &str, change: &SettingsChange, retry: &Retry, client: &Client) -> anyhow::Result<()> {
@@ -109,7 +112,8 @@ async fn ask(stack: &str, change: &SettingsChange, retry: &Retry, client: &Clien
 }
 
 /// Prints the plan and waits for the result. A terminal is asked about rights and losses.
-pub async fn watch(stack: &str, client: &Client) -> anyhow::Result<()> {
+pub async fn watch(stack: &str, yes: bool, client: &Client) -> anyhow::Result<()> {
+    let mut answered = None;
     loop {
         let last = until_ended(stack, client).await?;
         let Some(failure) = &last.failure else {
@@ -119,8 +123,10 @@ pub async fn watch(stack: &str, client: &Client) -> anyhow::Result<()> {
         };
         let mut change = SettingsChange::default();
         let mut flags = last.flags.clone().unwrap_or_default();
-        let agrees =
-            |to: &str| if crate::terminal::can_ask() { confirm(&format!("{failure}\n{to}")) } else { Ok(false) };
+        // A cause that outlasts its answer must not be answered for ever.
+        let consent = if last.cause == answered { Consent::Missing } else { Consent::of(yes, true) };
+        answered.clone_from(&last.cause);
+        let agrees = |to: &str| consent.agrees(&format!("{failure}\n{to}"));
         match &last.cause {
             Some(Cause::Rights { rights }) if agrees("Whoever can push gets these rights.")? => {
                 change.allow.clone_from(rights)
