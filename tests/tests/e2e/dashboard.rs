@@ -180,7 +180,7 @@ fn a_stack_shows_its_past_and_is_rolled_back(lab: &Lab, browser: &Visitor) {
     let seen = plan.split("name=\"seen\" value=\"").nth(1).unwrap().split('"').next().unwrap();
     let own = format!("Origin: http://127.0.0.1:{}\r\n", browser.port);
     let (_, other) = browser.send("POST /stacks/blog/rollback/1", &own, "seen=another").unwrap();
-    assert!(other.contains("Nothing was changed"), "{other}");
+    assert!(other.contains("Nothing was applied"), "{other}");
     let (head, _) = browser.send("POST /stacks/blog/rollback/1", &own, &format!("seen={seen}")).unwrap();
     assert!(head.starts_with("HTTP/1.0 303"), "{head}");
     assert!(browser.page("/stacks/blog").unwrap().contains("Release 4 by alice"));
