@@ -14,8 +14,11 @@ const MAX_FOREIGN: usize = 600;
 pub enum Error {
     #[error("cannot reach the backup target: {cause}; check its address, and that its server is running")]
     Unreachable { cause: String },
-    #[error("the backup target denied access ({code}): check its access key, its secret key and their permissions")]
-    Denied { code: String },
+    #[error(
+        "the backup target denied access ({answer}): unless that names another cause, check its access key, its secret \
+         key and their permissions"
+    )]
+    Denied { answer: String },
     #[error("bucket {bucket} does not exist: create it, or correct the URL of the backup target")]
     NoBucket { bucket: String },
     #[error("the backup target refused a request: {reason}")]
@@ -35,7 +38,7 @@ pub enum Error {
     NoBackup { repository: String, backup: String },
     #[error(
         "repository {repository} is damaged: {reason}; other backups may be intact, and a new backup stores damaged \
-         data again; a damaged file in index/ needs `restic repair index` first"
+         data again and rebuilds the index"
     )]
     Damaged { repository: String, reason: String },
     #[error(

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skep_proto::model::backup::STATE_REPOSITORY;
@@ -14,12 +13,8 @@ use crate::error::FirstError;
 use crate::format::Id;
 use crate::lock::{self, Purpose};
 use crate::session::Session;
-use crate::store::{Kind, Name};
+use crate::store::{Kind, Name, Patience};
 use crate::{Error, Progress, check, forget, restore, save};
-
-/// How long a small request may take. A person waits for a probe; other jobs should outlast a server's restart.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Storage {
@@ -107,7 +102,12 @@ pub(crate) fn run_watched(
     progress: &Progress,
     failure: Arc<FirstError>,
 ) -> Result<Outcome, Error> {
-    let session = Session::open(repository, if *job == Job::Probe { PROBE_TIMEOUT } else { REQUEST_TIMEOUT }, failure)?;
+    let patience = match job {
+        Job::Probe => Patience::PROBE,
+        Job::Restore { .. } => Patience::RESTORE,
+        Job::Save(_) | Job::List { .. } | Job::Verify { .. } | Job::Forget { .. } | Job::Remove(_) => Patience::JOB,
+    };
+    let session = Session::open(repository, patience, failure)?;
     run_in(&session, job, progress)
 }
 

@@ -27,6 +27,7 @@ pub fn verify(session: &Session, part: u32, parts: u32, progress: &Progress) -> 
     })?;
     found.map_or(Ok(()), Err)?;
     snapshots.check_intact()?;
+    check_index_files(session)?;
     check_key_file(session)
 }
 
@@ -59,6 +60,12 @@ fn read_packs(
         Ok(blobs.iter().find_map(|blob| unpacker.unpack(id, 0, &bytes, blob).err()))
     });
     Ok(checked?.into_iter().flatten().next())
+}
+
+/// skep reads the headers of packs in place of a damaged one, but the stock restic stops at it.
+fn check_index_files(session: &Session) -> Result<(), Error> {
+    let Some(id) = session.seen().damaged_index.first().copied() else { return Ok(()) };
+    Err(session.damaged(format!("file {} cannot be decoded", Name { kind: Kind::Index, id })))
 }
 
 /// skep does not need one, but the stock restic does.

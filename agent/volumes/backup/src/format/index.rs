@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use jiff::Timestamp;
 
-use super::{BlobKind, Id, IndexFile, IndexedBlob, IndexedPack};
+use super::{BlobKind, Id, IndexFile, IndexedBlob, IndexedPack, read_headers};
 use crate::Error;
 use crate::session::Session;
-use crate::store::{Kind, MAX_FILE};
+use crate::store::{Kind, Listed, MAX_FILE};
 
 /// How often a reader begins again because the index has changed.
 const RELOADS: u32 = 2;
@@ -34,6 +34,7 @@ pub struct Index {
     /// When the first pack was marked, or written without getting an entry.
     pub unused_since: Option<Timestamp>,
     files: BTreeSet<Id>,
+    has_unindexed_packs: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,14 +54,16 @@ impl Index {
     }
 
     /// Calls `read` with the index. Damage counts only if no further index file has appeared since: a prune may have
-    /// moved the blob, or a file was listed late.
+    /// moved the blob, or a file was listed late. It does not count either if the blob's index file is lost.
     pub fn with<T>(session: &Session, mut read: impl FnMut(&Self) -> Result<T, Error>) -> Result<T, Error> {
         for attempt in 0..RELOADS {
             let index = Self::load(session)?;
             match read(&index) {
                 Err(error) if error.is_damaged() => {
                     session.clock.pause(attempt);
-                    if session.candidates(Kind::Index)?.is_subset(&index.files) {
+                    let is_current = session.candidates(Kind::Index)?.is_subset(&index.files);
+                    let may_lack_a_file = index.has_unindexed_packs && session.seen().doubt_index();
+                    if is_current && !may_lack_a_file {
                         return Err(error);
                     }
                 }
@@ -100,6 +103,10 @@ impl Index {
         let mut stored = session.packs(self.packs.iter().map(|pack| (pack.id, pack.size)))?;
         self.packs.iter_mut().for_each(|pack| pack.size = stored.remove(&pack.id).map_or(0, |file| file.size));
         self.unused_since = stored.values().map(|file| file.written_at).chain(unused).min();
+        self.has_unindexed_packs = !stored.is_empty();
+        if session.seen().is_index_incomplete {
+            self.add_unindexed(session, &stored.into_values().collect::<Vec<_>>())?;
+        }
         for blobs in [&mut self.data, &mut self.trees] {
             let before = blobs.len();
             blobs.retain(|blob| blob.end() <= self.packs[blob.pack as usize].size);
@@ -107,6 +114,16 @@ impl Index {
         }
         self.sort(session);
         Ok(has_lost)
+    }
+
+    /// They count as marked, since their lost entries may have been. A check that needs one writes its entry again.
+    fn add_unindexed(&mut self, session: &Session, packs: &[Listed]) -> Result<(), Error> {
+        for entry in read_headers(session, packs)? {
+            let size = entry.expected_size();
+            self.add(entry.locations(self.packs.len() as u32, size));
+            self.packs.push(StoredPack { id: entry.id, size, is_marked: true });
+        }
+        Ok(())
     }
 
     /// [`Self::sort`] must follow.

@@ -105,7 +105,7 @@ impl IndexFile {
                 break;
             }
             let found = session.in_parallel(&new, |&id, _| {
-                let Some(file) = session.read::<Self>(Name { kind: Kind::Index, id })? else { return Ok((id, false)) };
+                let Some(file) = Self::read(session, id)? else { return Ok((id, false)) };
                 session.seen().learn(&file.notes);
                 add.lock()(id, file);
                 Ok((id, true))
@@ -115,6 +115,19 @@ impl IndexFile {
             }
         }
         Ok(!vanished.is_empty())
+    }
+
+    /// A damaged file is noted, and counts as an empty one.
+    fn read(session: &Session, id: Id) -> Result<Option<Self>, Error> {
+        match session.read(Name { kind: Kind::Index, id }) {
+            Err(error) if error.is_damaged() => {
+                let mut seen = session.seen();
+                seen.damaged_index.insert(id);
+                seen.is_index_incomplete = true;
+                Ok(Some(Self::default()))
+            }
+            result => result,
+        }
     }
 
     /// Entries with a time are marked. The notes go into a last file that is not full, which the next prune replaces.

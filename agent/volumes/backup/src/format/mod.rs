@@ -2,6 +2,7 @@
 
 mod cipher;
 mod config;
+mod header;
 mod id;
 mod index;
 mod index_file;
@@ -13,6 +14,7 @@ mod tree;
 
 pub use cipher::Cipher;
 pub use config::new_config;
+pub use header::read_headers;
 pub use id::Id;
 pub use index::{Index, Location, StoredPack};
 pub use index_file::{BlobKind, INDEX_BLOBS, IndexFile, IndexedBlob, IndexedPack, Notes};

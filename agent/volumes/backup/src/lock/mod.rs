@@ -21,6 +21,8 @@ use crate::store::{Kind, Listed, Name};
 
 /// A lock that was not renewed for so long is lost. That is well before others take it for stale.
 const TRUSTED: SignedDuration = SignedDuration::from_mins(7);
+/// Uploads of a lock, while each is slow.
+const WRITES: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -162,10 +164,19 @@ impl<'a> Lock<'a> {
     }
 
     fn write(&self, is_exclusive: bool) -> Result<Written, Error> {
-        let at = (self.session.clock.now(), Instant::now());
-        let content = self.session.encode(&LockFile::new(is_exclusive, at.0))?;
-        let id = Id::of(&content);
-        self.session.store.put(name(id), content).map(|()| Written { id, at })
+        let Session { store, clock, .. } = self.session;
+        for _ in 0..WRITES {
+            let at = (clock.now(), Instant::now());
+            let content = self.session.encode(&LockFile::new(is_exclusive, at.0))?;
+            let id = Id::of(&content);
+            store.put(name(id), content)?;
+            if at.1.elapsed() < clock.slow_write {
+                return Ok(Written { id, at });
+            }
+            store.remove(name(id))?;
+        }
+        let cause = format!("{WRITES} uploads of a lock took more than {} s each", clock.slow_write.as_secs());
+        Err(Error::Unreachable { cause })
     }
 
     /// Waits for a listing with our own lock, since that has the earlier ones too. Also returns the store's time then.

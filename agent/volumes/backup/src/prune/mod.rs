@@ -39,10 +39,11 @@ pub enum Pruned {
     },
 }
 
-/// Whether earlier jobs have left packs to delete, to mark or to replace.
+/// Whether earlier jobs have left packs to delete, to mark or to replace, or an index file is damaged.
 pub fn is_due(session: &Session, index: &Index) -> bool {
     let seen = session.seen();
     index.unused_since.is_some_and(|at| session.clock.now().duration_since(at) >= GRACE)
+        || !seen.damaged_index.is_empty()
         || index.packs.iter().any(|pack| !pack.is_marked && seen.damaged.contains(&pack.id))
 }
 

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::plan::Usage;
 use crate::Error;
 use crate::backups::Snapshots;
-use crate::format::{BlobKind, Id, Index, IndexFile, IndexedPack, Location, StoredPack, TreeReader};
+use crate::format::{BlobKind, Id, Index, IndexFile, IndexedPack, Location, StoredPack, TreeReader, read_headers};
 use crate::session::Session;
 use crate::store::Listed;
 
@@ -53,9 +53,18 @@ impl Survey {
         snapshots.check_intact()?;
         let entries = contents.iter().flat_map(|(_, file)| file.packs.iter().chain(&file.packs_to_delete));
         let stored = session.packs(entries.map(|entry| (entry.id, entry.expected_size())))?;
-        let (packs, files) = join(contents, stored);
-        let roots = snapshots.intact.values().map(|snapshot| snapshot.tree).collect();
-        let needed = find_needed(session, &index_of(session, &packs), roots)?;
+        let (mut packs, mut files) = join(contents, stored);
+        files.iter_mut().for_each(|file| file.is_outdated |= session.seen().damaged_index.contains(&file.id));
+        let roots: Vec<Id> = snapshots.intact.values().map(|snapshot| snapshot.tree).collect();
+        let find = |packs: &[Pack]| find_needed(session, &index_of(session, packs), roots.clone());
+        let needed = match find(&packs) {
+            // An index file may be damaged or lost.
+            Err(error) if error.is_damaged() => {
+                index_by_headers(session, &mut packs)?;
+                find(&packs)?
+            }
+            result => result?,
+        };
         Ok(Self { packs, files, needed })
     }
 
@@ -107,6 +116,20 @@ fn join(contents: Vec<(Id, IndexFile)>, stored: BTreeMap<Id, Listed>) -> (Vec<Pa
         }
     }
     (packs.into_values().collect(), files)
+}
+
+/// Gives the packs that no index file names the entries of their headers.
+fn index_by_headers(session: &Session, packs: &mut [Pack]) -> Result<(), Error> {
+    let listed = |pack: &Pack| Listed { id: pack.entry.id, size: pack.size, written_at: pack.written_at };
+    let unindexed: Vec<Listed> = packs.iter().filter(|pack| pack.file.is_none()).map(listed).collect();
+    let mut entries: BTreeMap<_, _> =
+        read_headers(session, &unindexed)?.into_iter().map(|entry| (entry.id, entry)).collect();
+    for pack in packs {
+        if let Some(entry) = entries.remove(&pack.entry.id) {
+            pack.entry = entry;
+        }
+    }
+    Ok(())
 }
 
 fn index_of(session: &Session, packs: &[Pack]) -> Index {

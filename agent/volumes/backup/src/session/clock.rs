@@ -11,6 +11,8 @@ pub struct Clock {
     pub first_pause: Duration,
     /// Between two renewals of a lock.
     pub renewal: Duration,
+    /// A lock whose upload took so long is written again, since its age is counted from the start of the upload.
+    pub slow_write: Duration,
 }
 
 impl Clock {
@@ -18,6 +20,7 @@ impl Clock {
         offset: SignedDuration::ZERO,
         first_pause: Duration::from_millis(200),
         renewal: Duration::from_secs(120),
+        slow_write: Duration::from_secs(120),
     };
 
     pub fn now(&self) -> Timestamp {

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +18,7 @@ pub use self::clock::Clock;
 use self::seen::Seen;
 use crate::error::FirstError;
 use crate::format::{Cipher, Id, IndexFile, IndexedPack, Notes, PackBuilder, Unpacker};
-use crate::store::{self, Kind, Listed, MAX_FILE, Name, Store};
+use crate::store::{self, Kind, Listed, MAX_FILE, Name, Patience, Store};
 use crate::{Error, Repository};
 
 /// Threads that read at once. Each holds up to one pack.
@@ -46,12 +45,8 @@ struct Config {
 }
 
 impl<'a> Session<'a> {
-    pub fn open(
-        repository: &'a Repository,
-        request_timeout: Duration,
-        failure: Arc<FirstError>,
-    ) -> Result<Self, Error> {
-        Self::over(store::open(&repository.storage, &repository.path, request_timeout)?, repository, failure)
+    pub fn open(repository: &'a Repository, patience: Patience, failure: Arc<FirstError>) -> Result<Self, Error> {
+        Self::over(store::open(&repository.storage, &repository.path, patience)?, repository, failure)
     }
 
     pub fn over(store: Arc<dyn Store>, repository: &'a Repository, failure: Arc<FirstError>) -> Result<Self, Error> {
@@ -169,7 +164,7 @@ impl<'a> Session<'a> {
                 _ => self.clock.pause(attempt),
             }
         }
-        // A damaged index file would block the repository. Some keys cannot delete.
+        // A damaged index file would block restic. Some keys cannot delete.
         _ = self.store.remove(name);
         Err(Error::NotStored { file: name.to_string() })
     }

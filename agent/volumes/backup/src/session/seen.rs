@@ -17,6 +17,10 @@ pub struct Seen {
     pub damaged: BTreeSet<Id>,
     /// Those of them that the index names as damaged.
     recorded: BTreeSet<Id>,
+    /// Index files that cannot be decoded.
+    pub damaged_index: BTreeSet<Id>,
+    /// An index file is damaged, or may be lost. The headers of the packs that the others lack are then read.
+    pub is_index_incomplete: bool,
 }
 
 impl Seen {
@@ -37,6 +41,11 @@ impl Seen {
         self.expect_snapshots(notes.snapshots.iter().copied());
         self.damaged.extend(&notes.damaged);
         self.recorded.extend(&notes.damaged);
+    }
+
+    /// Has later readers of the index read the headers of packs too. Returns false if they did so already.
+    pub fn doubt_index(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_index_incomplete, true)
     }
 
     pub fn unrecorded_damage(&self) -> BTreeSet<Id> {

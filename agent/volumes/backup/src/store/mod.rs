@@ -1,7 +1,8 @@
 //! The places where the files of a repository are kept. None of them knows a key.
 
 mod folder;
-mod s3;
+mod patience;
+pub mod s3;
 mod server;
 mod socket;
 pub mod wire;
@@ -9,7 +10,6 @@ pub mod wire;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,7 @@ use skep_mirror::tree::shown;
 
 use crate::format::Id;
 use crate::{Error, Storage};
+pub use patience::Patience;
 pub use server::serve;
 
 /// Limit on a file in bytes. Only the tree of a folder with millions of names comes near it.
@@ -59,13 +60,12 @@ pub struct Name {
     pub id: Id,
 }
 
-/// `request_timeout` is the time that a small request may take.
-pub fn open(storage: &Storage, repository: &str, request_timeout: Duration) -> Result<Arc<dyn Store>, Error> {
+pub fn open(storage: &Storage, repository: &str, patience: Patience) -> Result<Arc<dyn Store>, Error> {
     check_path(repository)?;
     Ok(match storage {
-        Storage::S3(bucket) => Arc::new(s3::S3::new(bucket, repository, request_timeout)?),
+        Storage::S3(bucket) => Arc::new(s3::S3::new(bucket, repository, patience)?),
         Storage::Folder(root) => Arc::new(folder::Folder::new(root.join(repository))),
-        Storage::Socket(socket) => Arc::new(socket::Socket::connect(socket, repository, request_timeout)?),
+        Storage::Socket(socket) => Arc::new(socket::Socket::connect(socket, repository, patience.request)?),
     })
 }
 

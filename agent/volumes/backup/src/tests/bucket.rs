@@ -74,7 +74,7 @@ impl Bucket {
 
     pub fn denying(&self, is_denied: impl Fn(Call) -> bool + Send + Sync + 'static) -> Self {
         self.before(
-            move |call| if is_denied(call) { Err(Error::Denied { code: "AccessDenied".into() }) } else { Ok(()) },
+            move |call| if is_denied(call) { Err(Error::Denied { answer: "AccessDenied".into() }) } else { Ok(()) },
         )
     }
 

@@ -10,9 +10,9 @@ fn with_backup() -> (World, Backup) {
 }
 
 #[test]
-fn a_changed_byte_in_any_file_is_found() {
+fn a_changed_byte_in_a_pack_or_a_snapshot_is_found() {
     let (world, backup) = with_backup();
-    for path in [Kind::Pack, Kind::Index, Kind::Snapshot].into_iter().flat_map(|kind| world.files(kind)) {
+    for path in [Kind::Pack, Kind::Snapshot].into_iter().flat_map(|kind| world.files(kind)) {
         let intact = fs::read(&path).unwrap();
         let mut damaged = intact.clone();
         damaged[40] ^= 1;
@@ -120,10 +120,67 @@ fn damage_that_any_job_has_found_is_mended_by_the_next_backup() {
     }
 }
 
+/// Two backups, and the first one's index file after `harm`.
+fn with_harmed_index(harm: impl Fn(&Path)) -> (World, Backup, Description) {
+    let (world, first) = with_backup();
+    let content = describe(&world.at("source"));
+    let index = world.files(Kind::Index).remove(0);
+    world.write("file", noise(2, 50_000));
+    world.save(2);
+    harm(&index);
+    (world, first, content)
+}
+
+#[track_caller]
+fn assert_has(world: &World, backup: &Backup, content: &Description) {
+    _ = fs::remove_dir_all(world.at("restored"));
+    assert_eq!(world.restore(&backup.id), Ok(Outcome::Restored(backup.clone())));
+    assert_eq!(&describe(&world.at("restored")), content);
+}
+
 #[test]
-fn the_error_of_a_damaged_index_names_its_repair() {
-    let (world, _) = with_backup();
-    fs::write(world.files(Kind::Index).remove(0), [0; 100]).unwrap();
-    let text = world.verify().unwrap_err().to_string();
-    assert!(text.contains("file index/") && text.contains("restic repair index"), "{text}");
+fn a_damaged_index_file_is_found_and_blocks_no_restore() {
+    let flip = |content: &mut Vec<u8>| content[40] ^= 1;
+    for change in [flip, |content: &mut Vec<u8>| content.truncate(20), Vec::clear] {
+        let (world, first, content) = with_harmed_index(|path| {
+            let mut bytes = fs::read(path).unwrap();
+            change(&mut bytes);
+            fs::write(path, bytes).unwrap();
+        });
+        assert_has(&world, &first, &content);
+        assert!(world.verify().unwrap_err().to_string().contains("file index/"));
+    }
+}
+
+#[test]
+fn the_next_backup_rebuilds_a_damaged_index() {
+    let (world, first, content) = with_harmed_index(|path| fs::write(path, [0; 100]).unwrap());
+    world.assert_restores(&world.save(3));
+    world.assert_valid();
+    assert_has(&world, &first, &content);
+}
+
+#[test]
+fn a_prune_keeps_the_packs_of_a_lost_index_file() {
+    let (world, first, content) = with_harmed_index(|path| fs::remove_file(path).unwrap());
+    assert_has(&world, &first, &content);
+    for days in [2, 4] {
+        prune_after(days, &mut world.session()).unwrap();
+    }
+    world.assert_valid();
+    assert_has(&world, &first, &content);
+}
+
+#[test]
+fn a_prune_changes_nothing_if_neither_the_index_nor_a_header_names_a_blob() {
+    let (world, _, _) = with_harmed_index(|path| fs::write(path, [0; 100]).unwrap());
+    let pack = world.files(Kind::Pack).remove(0);
+    let mut content = fs::read(&pack).unwrap();
+    let in_header = content.len() - 30;
+    content[in_header] ^= 1;
+    fs::write(&pack, content).unwrap();
+    let files = || [Kind::Pack, Kind::Index].map(|kind| world.files(kind).len());
+    let before = files();
+    assert!(prune_after(2, &mut world.session()).unwrap_err().is_damaged());
+    assert_eq!(files(), before);
 }

@@ -60,15 +60,24 @@ fn a_file_that_is_stored_wrongly_fails_the_backup_and_blocks_no_other() {
 
 #[test]
 fn a_backup_whose_data_vanishes_meanwhile_fails_and_expires_no_other() {
-    for kind in [Kind::Pack, Kind::Index] {
-        let bucket = Bucket::new();
-        let first = saved(bucket.save(1, 1, "all"));
-        let old = bucket.names(kind);
-        let client = bucket
-            .before_writing(Kind::Snapshot, move |other| old.iter().for_each(|name| other.remove(*name).unwrap()));
-        assert!(matches!(client.save(2, 1, "last=1"), Err(Error::Damaged { .. })), "{kind:?}");
-        assert_eq!(bucket.run(LIST), Ok(listed(vec![first])));
-    }
+    let bucket = Bucket::new();
+    let first = saved(bucket.save(1, 1, "all"));
+    assert!(matches!(losing(&bucket, Kind::Pack).save(2, 1, "last=1"), Err(Error::Damaged { .. })));
+    assert_eq!(bucket.run(LIST), Ok(listed(vec![first])));
+}
+
+#[test]
+fn a_backup_whose_index_vanishes_meanwhile_writes_it_again() {
+    let bucket = Bucket::new();
+    saved(bucket.save(1, 1, "all"));
+    bucket.assert_has(&saved(losing(&bucket, Kind::Index).save(2, 1, "last=1")), 1);
+    restic::check(&bucket.session());
+}
+
+/// A client that loses the present files of a kind before it writes its snapshot.
+fn losing(bucket: &Bucket, kind: Kind) -> Bucket {
+    let old = bucket.names(kind);
+    bucket.before_writing(Kind::Snapshot, move |other| old.iter().for_each(|name| other.remove(*name).unwrap()))
 }
 
 #[test]
@@ -85,7 +94,12 @@ fn a_backup_is_read_back_after_its_prune() {
                 Ok(())
             }
         });
-        assert!(matches!(client.save(2, 2, "last=1"), Err(Error::Damaged { .. } | Error::NoBackup { .. })), "{kind:?}");
+        let outcome = client.save(2, 2, "last=1");
+        if kind == Kind::Index {
+            bucket.assert_has(&saved(outcome), 2);
+        } else {
+            assert!(matches!(outcome, Err(Error::Damaged { .. } | Error::NoBackup { .. })), "{kind:?}");
+        }
     }
 }
 

@@ -142,3 +142,19 @@ fn keys_that_can_only_read_restore_and_verify() {
     restore(&reader, &backup);
     assert_eq!(reader.run(VERIFY), Ok(Outcome::Done));
 }
+
+#[test]
+fn a_lock_that_was_uploaded_through_an_outage_is_written_again() {
+    let bucket = Bucket::new();
+    let slow_write = Duration::from_millis(300);
+    let client = bucket.before_writing(Kind::Lock, move |_| std::thread::sleep(slow_write));
+    let mut session = client.session();
+    session.clock.slow_write = slow_write;
+    let began = jiff::Timestamp::now();
+    let held = hold(&session, Purpose::Save, |_| {
+        let read = |name| session.read::<serde_json::Value>(name).unwrap().unwrap();
+        Ok(bucket.names(Kind::Lock).into_iter().map(read).collect::<Vec<_>>())
+    });
+    let [lock] = &held.unwrap()[..] else { panic!("there is not exactly one lock") };
+    assert!(lock["time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap() >= began + slow_write);
+}

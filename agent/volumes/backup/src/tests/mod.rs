@@ -7,6 +7,8 @@ mod listings;
 mod locks;
 mod prune;
 mod restic;
+mod s3;
+mod s3_server;
 mod seeded;
 mod server;
 mod space;
@@ -35,7 +37,7 @@ use crate::job::run_in;
 use crate::lock::{Purpose, hold};
 use crate::prune::{GRACE, Haste, Pruned};
 use crate::session::{Clock, Session};
-use crate::store::{Kind, Listed, Name};
+use crate::store::{Kind, Listed, Name, Patience};
 use crate::{Error, Job, Outcome, Progress, Repository, Save, Stability, Storage, serve};
 
 const PATH: &str = "volumes/db";
@@ -128,7 +130,7 @@ impl World {
     }
 
     fn open(&self) -> Result<Session<'_>, Error> {
-        let mut session = Session::open(&self.repository, Duration::from_secs(60), Arc::default())?;
+        let mut session = Session::open(&self.repository, Patience::JOB, Arc::default())?;
         session.clock = NO_PAUSES;
         Ok(session)
     }
