@@ -19,6 +19,7 @@ use tokio_rustls::TlsConnector;
 
 use super::Body;
 use super::greeting::AfterGreeting;
+use super::sessions::Unanswered;
 use super::ssh::{Closing, Remote};
 
 /// Bytes of what ssh says that an error quotes.
@@ -42,6 +43,7 @@ pub(super) struct Sender {
     requests: SendRequest<Body>,
     /// What ssh has said when it ends.
     complaint: Option<JoinHandle<String>>,
+    _unanswered: Option<Unanswered>,
 }
 
 impl Sender {
@@ -103,17 +105,18 @@ impl Endpoint {
         let (destination, socket) = address.split_at(address.find('/').unwrap_or(address.len()));
         let host = (socket.len() > 1).then(|| format!("--host=unix://{socket}"));
         let words = [program.to_owned()].into_iter().chain(host).chain(["system".into(), "dial-stdio".into()]);
-        Ok(Self::Ssh(Remote { destination: destination.parse()?, words: words.collect() }))
+        Ok(Self::Ssh(Remote::new(destination.parse()?, words.collect())))
     }
 
     pub(super) async fn connect(&self) -> anyhow::Result<Sender> {
         match self {
             Self::Ssh(remote) => {
+                let (turn, unanswered) = remote.sessions.turn().await;
                 let mut ssh = remote.spawn()?;
                 let pipes = ssh.stdout.take().zip(ssh.stdin.take()).zip(ssh.stderr.take());
                 let ((output, input), errors) = pipes.context("ssh has no pipes")?;
                 let mut text = format!("cannot reach the daemon at {self}: ");
-                let complaint = skep_io::task::spawn(async move {
+                let complaint = skep_io::task::spawn(turn.run(async move {
                     // What could be read is enough.
                     let said = errors.take(MAX_COMPLAINT).read_to_string(&mut text).await;
                     let _ = ssh.wait().await;
@@ -121,9 +124,10 @@ impl Endpoint {
                         text.push_str("the login shell ended without an answer: see its .bashrc or .profile");
                     }
                     text.trim_end().to_owned()
-                });
+                }));
                 Ok(Sender {
                     complaint: Some(complaint),
+                    _unanswered: Some(unanswered),
                     ..start(tokio::io::join(AfterGreeting::new(output), Closing::new(input))).await?
                 })
             }
@@ -153,7 +157,7 @@ async fn start<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) ->
     let (requests, connection) = handshake(TokioIo::new(stream)).await.context("handshake with the daemon")?;
     // Ends when the response is read or dropped, or with an upgraded connection.
     skep_io::task::spawn(connection.with_upgrades());
-    Ok(Sender { requests, complaint: None })
+    Ok(Sender { requests, complaint: None, _unanswered: None })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod greeting;
 mod hijack;
 mod managers;
 pub mod output;
+mod sessions;
 pub mod ssh;
 mod version;
 

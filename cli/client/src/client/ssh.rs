@@ -12,6 +12,8 @@ use anyhow::{Context, ensure};
 use tokio::io::AsyncWrite;
 use tokio::process::{Child, ChildStdin, Command};
 
+use super::sessions::Sessions;
+
 /// The path of a socket has at most 108 bytes, of which ssh adds 63 to the folder.
 const MAX_FOLDER: usize = 44;
 
@@ -60,13 +62,19 @@ impl fmt::Display for Destination {
 }
 
 /// A command on another machine.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Remote {
     pub destination: Destination,
-    pub words: Vec<String>,
+    words: Vec<String>,
+    /// Shared by its clones.
+    pub(super) sessions: Sessions,
 }
 
 impl Remote {
+    pub fn new(destination: Destination, words: Vec<String>) -> Self {
+        Self { destination, words, sessions: Sessions::default() }
+    }
+
     /// Starts it with pipes for all three streams. ssh asks for passwords on the terminal.
     ///
     /// # Errors
