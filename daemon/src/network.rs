@@ -272,6 +272,7 @@ impl NetworkLayer for ClusterNetwork {
         let (pairs, (mut checks, drift)) = tokio::join!(pairs, local);
         checks.extend(pairs.into_iter().chain(drift));
         checks.extend(layer.examine_ports(managing).await);
+        checks.extend(layer.examine_firewall(managing).await);
         Examined { node, checks, known }
     }
 }

@@ -5,7 +5,7 @@ Release: 1
 Summary: One cluster behind one Docker-compatible socket
 License: Apache-2.0
 Requires(post): /usr/sbin/groupadd
-Recommends: ca-certificates, nftables
+Recommends: ca-certificates, git-core, nftables, openssh-clients
 Suggests: xfsprogs
 
 %description

@@ -30,6 +30,10 @@ impl NodeEngine {
         let reached = join_all(managers.filter_map(|member| Some(manager(member, member.manager?)))).await;
         let (mut checks, storage) =
             local.await.map_or_else(|_| (Vec::new(), vec![hanging_disk()]), Result::unwrap_or_default);
+        let own = question.members.iter().find(|member| Some(&member.id) == examined.node.as_ref());
+        if own.is_some_and(|member| member.manager.is_some()) {
+            checks.extend(host::leader_programs(question.leader_needs));
+        }
         checks.extend(reached);
         checks.extend(examined.checks);
         checks.extend(storage);

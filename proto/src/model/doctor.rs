@@ -66,6 +66,15 @@ pub struct Question {
     /// The nodes that are asked, including the recipient and all managers. Empty for a node outside a cluster, or if the request does not come from a
     /// manager.
     pub members: Vec<Member>,
+    pub leader_needs: LeaderNeeds,
+}
+
+/// The programs that each manager must have, because stacks follow repositories.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct LeaderNeeds {
+    pub git: bool,
+    pub ssh: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -16,10 +16,12 @@ mod disk;
 mod disk_users;
 mod kernel;
 mod pauses;
+mod programs;
 mod records;
 
 pub(crate) use self::disk_users::DiskUsers;
 pub use self::kernel::kernel;
+pub(crate) use self::programs::leader_programs;
 
 /// Consumers that a check names.
 const NAMED: usize = 3;

@@ -5,6 +5,8 @@
 //! other rules and before the one that drops the rest. So a rule of the administrator about a port or a source always
 //! takes precedence.
 
+mod closed;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

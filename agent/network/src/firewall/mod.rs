@@ -93,19 +93,8 @@ impl Firewalls {
     fn update(&mut self, netns: &Netns, names: &LinkNames, own: &[String], open: bool) -> Result<(), String> {
         let tables = nft::foreign_tables::tables(netns).unwrap_or_default();
         let has = |family: u8, name: &str| tables.iter().any(|table| *table == (family, name.to_owned()));
-        let legacy = |ip: &str| {
-            let path = format!("/proc/thread-self/net/{ip}_tables_names");
-            let read = netns.enter(|| std::fs::read_to_string(path)).flatten();
-            read.is_ok_and(|tables| tables.lines().any(|table| table == "filter"))
-        };
-        let there = [
-            (Xtables::Nft4, has(IPV4, "filter")),
-            (Xtables::Nft6, has(IPV6, "filter")),
-            (Xtables::Legacy4, legacy("ip")),
-            (Xtables::Legacy6, legacy("ip6")),
-        ];
         let mut result = Ok(());
-        for (table, _) in there.into_iter().filter(|(_, there)| *there) {
+        for table in xtables(netns, &tables) {
             result = result.and(self.update_xtables(netns, names, own, table, open));
         }
         if has(INET, "firewalld") || has(IPV4, "firewalld") {
@@ -162,6 +151,33 @@ impl Firewalls {
         self.settled.insert(table, Settled { wanted, shown });
         Ok(())
     }
+}
+
+/// Those of the protocols with ports that iptables closes to other hosts. A table that cannot be read closes none.
+pub fn closed_ports<'a>(netns: &Netns, is_ipv6: bool, ports: &[(&'a str, u16)]) -> Vec<(&'a str, u16)> {
+    let mut tables = xtables(netns, &nft::foreign_tables::tables(netns).unwrap_or_default());
+    tables.retain(|table| matches!(table, Xtables::Nft6 | Xtables::Legacy6) == is_ipv6);
+    let listed = tables.into_iter().filter_map(|table| list(netns, table).ok());
+    let filters: Vec<Filter> = listed.map(|text| Filter::parse(&text)).collect();
+    let is_closed = |(protocol, port): &(&str, u16)| filters.iter().any(|filter| filter.closes(protocol, *port));
+    ports.iter().copied().filter(is_closed).collect()
+}
+
+/// The filter tables that exist. `tables` are the families and names of those in nf_tables.
+fn xtables(netns: &Netns, tables: &[(u8, String)]) -> Vec<Xtables> {
+    let has = |family: u8| tables.contains(&(family, "filter".to_owned()));
+    let legacy = |ip: &str| {
+        let path = format!("/proc/thread-self/net/{ip}_tables_names");
+        let read = netns.enter(|| std::fs::read_to_string(path)).flatten();
+        read.is_ok_and(|tables| tables.lines().any(|table| table == "filter"))
+    };
+    let there = [
+        (Xtables::Nft4, has(IPV4)),
+        (Xtables::Nft6, has(IPV6)),
+        (Xtables::Legacy4, legacy("ip")),
+        (Xtables::Legacy6, legacy("ip6")),
+    ];
+    there.into_iter().filter(|(_, there)| *there).map(|(table, _)| table).collect()
 }
 
 fn list(netns: &Netns, table: Xtables) -> Result<String, String> {

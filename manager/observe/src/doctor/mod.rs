@@ -19,6 +19,7 @@ use self::findings::{
     StoredState, StoredTask, compare_clocks, compare_with_store, drop_checks_of_reported_nodes,
     merge_checks_of_down_nodes, unreachable,
 };
+use crate::findings::repositories::leader_needs;
 use crate::findings::{code_of_check, no_leader};
 use crate::observer;
 use crate::overview::{Audience, Overview};
@@ -74,7 +75,7 @@ pub async fn diagnose(
             (asked.iter().map(member).collect(), asked)
         }
     };
-    let question = Question { members };
+    let question = Question { members, leader_needs: leader_needs(&control.state()) };
     let own = backend.node();
     let own_name = question.members.iter().find(|m| Some(&m.id) == own.map(|id| id.to_string()).as_ref());
     let own_name = own_name.map_or("this manager", |member| member.name.as_str());
@@ -177,7 +178,7 @@ fn repeats_checks(finding: &Finding, nodes: &[NodeDiagnosis]) -> bool {
 async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
     let status = backend.swarm.status();
     let stored = backend.control().map(|control| control.state().nodes()).unwrap_or_default();
-    let question = Question { members: known_members(&status.managers, &stored) };
+    let question = Question { members: known_members(&status.managers, &stored), ..Question::default() };
     let (report, info) = tokio::join!(backend.engine.doctor(question), backend.engine.info());
     let id = status.node.map(|id| id.to_string()).unwrap_or_default();
     let mut node = NodeDiagnosis { id, name: info?.name, checks: report?.checks };

@@ -48,7 +48,14 @@ pub fn explain(overview: &Overview, service: &ServiceOverview, reason: &Reason) 
         let advice = drained.map(activate).into_iter().collect();
         return Diagnosis { short: "no node is available".into(), cause, advice };
     }
-    Diagnosis { short: rejections.map_or_else(|| reason.to_string(), Rejections::list), cause, advice: Vec::new() }
+    let mut advice = Vec::new();
+    for (filter, word) in [(Filter::Privileged, "privileged"), (Filter::Device, "device"), (Filter::Socket, "socket")] {
+        if was_refused_by(filter) {
+            let text = "If you trust the service with control of a node, allow it there";
+            advice.push(Advice::command(text, format!("skep node policy NODE --allow {word}")));
+        }
+    }
+    Diagnosis { short: rejections.map_or_else(|| reason.to_string(), Rejections::list), cause, advice }
 }
 
 /// A constraint on a label that no node has.
@@ -172,6 +179,13 @@ mod tests {
         let found = reason(&world, Filter::Resources, 1);
         assert_eq!(found.short, "no node has 16 GiB left");
         assert!(found.cause.ends_with("m1 has the most left: 4 CPUs and 8 GiB."), "{}", found.cause);
+    }
+
+    #[test]
+    fn a_missing_allowance_is_named_with_its_command() {
+        let mut world = Sample::new(&["m1"]);
+        world.add_service("proxy", 1);
+        assert_eq!(reason(&world, Filter::Socket, 1).advice[0].command, "skep node policy NODE --allow socket");
     }
 
     #[test]

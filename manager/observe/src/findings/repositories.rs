@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use skep_core::view::View;
+use skep_proto::git::{GitAddress, GitScheme};
 use skep_proto::model::Timestamp;
-use skep_proto::model::doctor::Outcome;
+use skep_proto::model::doctor::{LeaderNeeds, Outcome};
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::follow::Deployment;
@@ -22,6 +23,12 @@ pub fn stored(state: &View) -> Vec<FollowedStack> {
             Some(FollowedStack { stack: one.namespace().to_owned(), changed_at: one.meta.updated_at, follow })
         })
         .collect()
+}
+
+pub fn leader_needs(state: &View) -> LeaderNeeds {
+    let followed = stored(state);
+    let is_by_ssh = |url: &str| GitAddress::parse(url).is_ok_and(|address| address.scheme == GitScheme::Ssh);
+    LeaderNeeds { git: !followed.is_empty(), ssh: followed.iter().any(|one| is_by_ssh(&one.follow.source.url)) }
 }
 
 pub fn find(overview: &Overview) -> Vec<Finding> {

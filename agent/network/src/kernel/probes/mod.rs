@@ -23,8 +23,8 @@ use crate::config::ENCRYPTED_PORT;
 use crate::doctor::{self, Drift, Features, RequiredPort, Tracked};
 use crate::error::{NetworkError, Step};
 use crate::netlink::{Requests, Rtnl, Vxlan};
-use crate::nft;
 use crate::tunnel::Encryption;
+use crate::{firewall, nft};
 
 /// Nodes that are pinged at the same time. The packets in flight must fit into the socket buffers.
 const MAX_PINGED_PEERS: usize = 50;
@@ -149,6 +149,24 @@ impl NodeNetwork {
             Ok(needed.into_iter().map(judge).collect())
         });
         probed.await.unwrap_or_else(|error| vec![unseen("ports", &error)])
+    }
+
+    /// Checks whether the host's iptables close a port to the other nodes. `managing` is as for [`Self::examine_ports`].
+    pub async fn examine_firewall(&self, managing: Option<u16>) -> Option<Check> {
+        let own = self.node()?;
+        let mut peers = self.peer_addresses();
+        peers.remove(&own);
+        let has_peers = !peers.is_empty();
+        let is_ipv6 = has_peers && peers.values().all(IpAddr::is_ipv6);
+        let mut needed = vec![("udp", self.inner.config.wireguard_port)];
+        if let Some(port) = managing {
+            needed.insert(0, ("tcp", port));
+        }
+        let inner = self.inner.clone();
+        match blocking(move || Ok(firewall::closed_ports(&inner.netns, is_ipv6, &needed))).await {
+            Ok(closed) => doctor::judge_firewall(&closed, has_peers),
+            Err(error) => Some(unseen("firewall", &error)),
+        }
     }
 
     /// The id of this node; `None` outside a cluster.

@@ -13,7 +13,7 @@ use skep_proto::model::node::CLUSTER_PORT;
 use super::programs::Sources;
 use super::server::Server;
 use super::xfs::XfsFile;
-use super::{Flags, SSH_LABEL, addresses, data_path, inspect, on_all, wait_until};
+use super::{Flags, SSH_LABEL, addresses, data_path, inspect, on_all, packages, wait_until};
 use crate::client::Client;
 use crate::client::ssh::Destination;
 use crate::output::table::Table;
@@ -107,6 +107,7 @@ impl JoinFlags {
             let outsider = server.facts.get("outsider");
             let steps = [
                 installs(server).then(|| "install skep".to_owned()),
+                if is_manager(server) { packages::step(&server.facts) } else { None },
                 self.volumes_on_xfs.and_then(|file| file.step(&server.facts)),
                 (is_new && !firewall.is_empty()).then(|| format!("open {} in {firewall}", self.ports().join(" and "))),
                 (!outsider.is_empty()).then(|| format!("add {outsider} to the group skep")),
@@ -139,6 +140,11 @@ impl JoinFlags {
         })
         .await?;
         on_all(&servers, Server::admit).await?;
+        on_all(servers.iter().filter(|server| is_manager(server)), async |server| {
+            packages::install(server).await;
+            Ok(())
+        })
+        .await?;
         if let Some(file) = self.volumes_on_xfs {
             on_all(&servers, async |server| file.create(server).await).await?;
         }

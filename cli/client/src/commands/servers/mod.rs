@@ -6,6 +6,7 @@
 mod addresses;
 mod data_path;
 pub mod join;
+mod packages;
 mod programs;
 mod server;
 pub mod upgrade;

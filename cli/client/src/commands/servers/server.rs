@@ -218,7 +218,11 @@ impl Server {
     }
 
     pub async fn open_ports(&self, interface: &str, ports: &[&str]) -> anyhow::Result<()> {
-        run(&self.destination, &[&["open_ports", interface], ports].concat(), &[]).await.map(drop)
+        let said = run(&self.destination, &[&["open_ports", interface], ports].concat(), &[]).await?;
+        if !Facts::read(&said).get("unsaved").is_empty() {
+            self.report("warning: the new rules of iptables end with a reboot: add them to what loads its firewall");
+        }
+        Ok(())
     }
 
     /// The present facts about its daemon.
@@ -238,7 +242,7 @@ impl Server {
 
 fn step(destination: &Destination, words: &[&str]) -> Remote {
     let all = ["sh", "-c", AS_ROOT, "sh", "sh", "-c", SCRIPT, "skep"].iter().chain(words);
-    Remote { destination: destination.clone(), words: all.map(|word| (*word).to_owned()).collect() }
+    Remote::new(destination.clone(), all.map(|word| (*word).to_owned()).collect())
 }
 
 /// Runs a step, and returns its output.

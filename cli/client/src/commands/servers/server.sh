@@ -15,8 +15,16 @@ firewall() {
     echo ufw
   elif has firewall-cmd && firewall-cmd -q --state 2>/dev/null; then
     echo firewalld
+  elif drops_input iptables || drops_input ip6tables; then
+    echo iptables
   fi
 }
+
+# The rules for incoming packets that drop all that is left.
+drop_all='^-A INPUT (-m comment --comment ("[^"]*"|[^ ]*) )?-j (DROP|REJECT)'
+
+# PROGRAM: whether it drops the incoming packets that no rule accepts.
+drops_input() { "$1" -w 5 -S INPUT 2>/dev/null | grep -Eq "^-P INPUT DROP|$drop_all"; }
 
 has_module() {
   [ -d "/sys/module/$1" ] || modprobe -nq "$1" 2>/dev/null || grep -qw "$1" /proc/filesystems ||
@@ -48,6 +56,7 @@ inspect() {
   echo "volumes=$(stat -fc %T /var/lib/skep/volumes /var/lib/skep /var/lib 2>/dev/null | head -n 1)"
   if has_module xfs && [ -e /dev/loop-control ] && has losetup; then echo xfs=yes; fi
   if has mkfs.xfs; then echo xfsprogs=installed; elif has apt-get || has dnf || has zypper; then echo xfsprogs=available; fi
+  echo "lacking=$(for name in git ssh; do has $name || printf '%s ' $name; done)"
   echo "firewall=$(firewall)"
   [ -z "$program" ] || echo "installed=$("$program" --version)"
   echo "running=$("/proc/$(unit MainPID)/exe" --version 2>/dev/null)"
@@ -176,19 +185,58 @@ open_ports() {
       firewall-cmd --zone="$zone" --add-port="$port"
       firewall-cmd --zone="$zone" --permanent --add-port="$port"
       ;;
+    iptables)
+      rule="${interface:+-i $interface }-p ${port#*/} -m ${port#*/} --dport ${port%/*} -m comment --comment skep -j ACCEPT"
+      accept iptables "$rule" /etc/iptables/rules.v4 /etc/sysconfig/iptables
+      accept ip6tables "$rule" /etc/iptables/rules.v6 /etc/sysconfig/ip6tables
+      ;;
     esac
   done
 }
 
-install_xfsprogs() {
+# PROGRAM RULE FILE...: inserts a rule after those of the administrator, and into the first file that is loaded at boot.
+# Saving the whole table would also save the rules of Docker and of the daemon.
+accept() {
+  drops_input "$1" || return 0
+  # The line of the policy comes before that of the first rule.
+  line=$("$1" -w 5 -S INPUT | awk -v last="$drop_all" '$0 ~ last && !found { found = NR } END { print found ? found : NR + 1 }')
+  # shellcheck disable=SC2086 # The rule has several words.
+  "$1" -w 5 -C INPUT $2 2>/dev/null || "$1" -w 5 -I INPUT $((line - 1)) $2
+  saved="-A INPUT $2"
+  shift 2
+  for file; do
+    grep -qsx '\*filter' "$file" || continue
+    ! grep -qxF -- "$saved" "$file" || return 0
+    cp -p "$file" "$file.new"
+    awk -v rule="$saved" -v last="$drop_all" '
+      /^\*/ { is_due = $0 == "*filter" }
+      is_due && ($0 ~ last || $0 == "COMMIT") { print rule; is_due = 0 }
+      { print }' "$file" >"$file.new"
+    sync "$file.new"
+    mv "$file.new" "$file"
+    return 0
+  done
+  echo unsaved=yes
+}
+
+# NAME...: git, ssh or xfsprogs.
+install_programs() {
+  for name; do
+    shift
+    case $name in
+    git) if has apt-get; then set -- "$@" git ca-certificates; else set -- "$@" git-core; fi ;;
+    ssh) if has apt-get; then set -- "$@" openssh-client; else set -- "$@" openssh-clients; fi ;;
+    *) set -- "$@" "$name" ;;
+    esac
+  done
   if has apt-get; then
-    set -- env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=120 --no-install-recommends install xfsprogs
+    set -- env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=120 --no-install-recommends install "$@"
     # A new server may have no lists of packages yet.
     "$@" || { apt-get -q update && "$@"; }
   elif has dnf; then
-    dnf -qy install xfsprogs
+    dnf -qy install "$@"
   else
-    zypper -qn install xfsprogs
+    zypper -qn install "$@"
   fi
 }
 

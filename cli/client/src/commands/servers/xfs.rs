@@ -58,7 +58,7 @@ impl XfsFile {
         }
         server.report("putting the volumes on XFS");
         if lacks_programs(&server.facts) {
-            run(&server.destination, &["install_xfsprogs"], &[]).await?;
+            run(&server.destination, &["install_programs", "xfsprogs"], &[]).await?;
         }
         run(&server.destination, &["skep", "daemon", "--volumes-on-xfs", &self.0.to_string()], &[]).await.map(drop)
     }
