@@ -5,35 +5,35 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use skep_archive::{feed, open_folder};
-use skep_backend::build::{BuildError, BuildErrorKind, BuildRequest, ClientFiles, Context, NoCache, Selection};
+use skep_backend::build::{
+    BuildError, BuildErrorKind, BuildRequest, ClientFiles, Context, ContextKey, NoCache, Selection,
+};
 use skep_backend::image_transfer::Archive;
 use skep_dockerfile::{Dockerfile, Kind, MAX_SIZE, paths_of};
-use skep_engine::images::{Platform, Reference, RemoteArchive, download_public};
+use skep_engine::images::{Platform, Reference};
 use skep_proto::git::GitAddress;
 use skep_proto::glob::Ignore;
 use skep_proto::text::decode;
-use tokio::io::AsyncWriteExt;
 
 use super::errors::invalid;
+use super::kept_context::KeptContext;
 use super::repository::{self, Repository};
 use super::stage::Build;
 use super::state::State;
 use super::work_dir::WorkDir;
 use super::{blocking, errors};
-use crate::files::{Folder, is_archive, unpack_context};
+use crate::files::{Cache, Folder, is_archive, unpack_context};
+use crate::web::download;
 
 /// Limit on a `.dockerignore` in bytes.
 const MAX_IGNORE: usize = 1 << 20;
-/// Limit on a download in bytes: as large as a layer may be.
-const MAX_DOWNLOAD: u64 = 64 << 30;
 /// Bytes between two reports of the progress.
 const REPORTED: u64 = 1 << 20;
 /// BuildKit's name of the progress.
 const TRANSFER: &str = "transferring context:";
 /// Kind of the records of client folders in the cache.
-const LOCAL: &str = "source.local";
+pub const LOCAL: &str = "source.local";
 /// Build argument that leaves `.git` in a context from a repository, as with BuildKit.
 const KEEP_GIT: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
 
@@ -86,7 +86,7 @@ pub async fn definition(request: &BuildRequest, work: &Path) -> Result<Definitio
         (Some(files), _) | (None, Context::Client(files)) => files.clone(),
         (None, Context::Url(url)) => {
             let folder = fetch_context(request, url, &work.join("remote")).await?;
-            let files: Arc<dyn ClientFiles> = Arc::new(LocalFolder { path: folder.path.clone(), _work: None });
+            let files: Arc<dyn ClientFiles> = Arc::new(LocalFolder { path: folder.path.clone(), owner: Owner::Build });
             fetched = Some(folder);
             files
         }
@@ -119,25 +119,64 @@ pub async fn receive(root: &Path, archive: Archive) -> Result<Arc<dyn ClientFile
     let failed = |error| errors::io("making a directory for the context", &error);
     let work = Arc::new(WorkDir::new(root).map_err(failed)?);
     let folder = work.folder("fs").map_err(failed)?;
+    unpack(archive, folder, Owner::Work { _dir: work }).await
+}
+
+/// Unpacks it into the cache, unless another build uses the copy there.
+pub async fn keep(
+    root: &Path,
+    cache: &Cache,
+    archive: Archive,
+    key: &ContextKey,
+) -> Result<Arc<dyn ClientFiles>, BuildError> {
+    let Some(kept) = open_kept(root, cache, key).await? else { return receive(root, archive).await };
+    let failed = |error| errors::io("keeping the context", &error);
+    kept.clear().map_err(failed)?;
+    let files = unpack(archive, kept.files(), Owner::Cache(kept.clone())).await?;
+    kept.confirm(key).map_err(failed)?;
+    Ok(files)
+}
+
+pub async fn kept(root: &Path, cache: &Cache, key: &ContextKey) -> Result<Option<Arc<dyn ClientFiles>>, BuildError> {
+    let Some(kept) = open_kept(root, cache, key).await?.filter(|kept| kept.has(key)) else { return Ok(None) };
+    Ok(Some(Arc::new(LocalFolder { path: kept.files(), owner: Owner::Cache(kept) })))
+}
+
+async fn open_kept(root: &Path, cache: &Cache, key: &ContextKey) -> Result<Option<Arc<KeptContext>>, BuildError> {
+    let root = root.to_owned();
+    let cache = cache.clone();
+    let key = key.clone();
+    let failed = |error| errors::io("making the folder of the context", &error);
+    Ok(blocking(move || KeptContext::open(&root, &cache, &key).map_err(failed)).await?.map(Arc::new))
+}
+
+async fn unpack(archive: Archive, folder: PathBuf, owner: Owner) -> Result<Arc<dyn ClientFiles>, BuildError> {
     let into = folder.clone();
-    let held = work.clone();
+    let held = owner.clone();
     let unpacked = feed(archive, |reader| {
         blocking(move || {
             let unpacked = unpack_context(reader, &into).map_err(|error| errors::archive(&error));
-            // Removed only now if the client has left.
+            // Released only now if the client has left.
             drop(held);
             unpacked
         })
     });
     unpacked.await?;
-    Ok(Arc::new(LocalFolder { path: folder, _work: Some(work) }))
+    Ok(Arc::new(LocalFolder { path: folder, owner }))
 }
 
 /// A folder of this node as a client's.
 struct LocalFolder {
     path: PathBuf,
-    /// Keeps the folder of a client that sent an archive.
-    _work: Option<Arc<WorkDir>>,
+    owner: Owner,
+}
+
+/// What keeps a folder.
+#[derive(Clone)]
+enum Owner {
+    Build,
+    Work { _dir: Arc<WorkDir> },
+    Cache(Arc<KeptContext>),
 }
 
 #[async_trait::async_trait]
@@ -171,6 +210,12 @@ impl ClientFiles for LocalFolder {
 
     fn folder(&self) -> Option<PathBuf> {
         Some(self.path.clone())
+    }
+
+    fn note_whole_use(&self) {
+        if let Owner::Cache(kept) = &self.owner {
+            kept.note_whole_use();
+        }
     }
 }
 
@@ -294,6 +339,9 @@ impl Build<'_> {
         selection: Selection,
     ) -> Result<Arc<ContextFolder>, BuildError> {
         if let Some(path) = files.folder() {
+            if selection.include.is_empty() {
+                files.note_whole_use();
+            }
             // The client has applied the patterns, but always sends the two files that it needs itself.
             let all = Ignore::new(&selection.exclude).map_err(|error| invalid(format!(".dockerignore: {error}")))?;
             let own = [".dockerignore".to_owned(), self.name.clone()];
@@ -367,31 +415,6 @@ async fn fetch_context(request: &BuildRequest, url: &str, into: &Path) -> Result
         Ok(ContextFolder::plain(folder))
     })
     .await
-}
-
-/// Downloads a file into a directory; returns its path, and its time of change in seconds since the Unix epoch.
-pub async fn download(url: &str, into: &Path) -> Result<(PathBuf, i64), BuildError> {
-    let RemoteArchive { url, modified, mut content, .. } = download_public(url).await.map_err(errors::image)?;
-    let path = url.split(['?', '#']).next().unwrap_or_default();
-    let name = path.splitn(4, '/').nth(3).and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-    let name = if matches!(name, "" | "." | "..") { "index" } else { name };
-    let path = into.join(name);
-    let written = async {
-        tokio::fs::create_dir_all(into).await?;
-        let mut file = tokio::fs::File::create(&path).await?;
-        let mut size = 0;
-        while let Some(chunk) = content.next().await {
-            let chunk = chunk?;
-            size += chunk.len() as u64;
-            if size > MAX_DOWNLOAD {
-                return Err(std::io::Error::other(format!("it is larger than {} GiB", MAX_DOWNLOAD >> 30)));
-            }
-            file.write_all(&chunk).await?;
-        }
-        file.flush().await
-    };
-    written.await.map_err(|error| errors::io(&format!("downloading {url}"), &error))?;
-    Ok((path, modified.unwrap_or_default()))
 }
 
 #[cfg(test)]

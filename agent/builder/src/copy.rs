@@ -15,7 +15,7 @@ use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::rootfs::OverlayApi;
 use skep_proto::git::GitAddress;
 
-use super::context::{Files, download};
+use super::context::Files;
 use super::copy_work::{Cancel, CopyStep, CopyWork, Failure, Input, Root, finish_file, sha256};
 use super::errors::invalid;
 use super::repository::{self, Repository};
@@ -25,6 +25,7 @@ use super::step::Made;
 use super::work_dir::mount_point;
 use super::{blocking, errors};
 use crate::files::{Fingerprint, Unkeyed, fixed_owner, make_directories, owner};
+use crate::web::download;
 
 impl Build<'_> {
     /// `COPY` and `ADD`.

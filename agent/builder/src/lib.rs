@@ -22,6 +22,7 @@ mod describe;
 mod errors;
 pub mod files;
 mod host;
+mod kept_context;
 mod mounts;
 mod named_cache;
 mod platforms;
@@ -33,6 +34,7 @@ mod stage;
 mod state;
 mod step;
 mod variables;
+mod web;
 mod work_dir;
 
 use std::io;
@@ -44,8 +46,8 @@ use crate::files::{Cache, CacheEntry, KnownFiles, Prune};
 use async_trait::async_trait;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use skep_backend::build::{
-    BuildError, BuildErrorKind, BuildEvents, BuildRequest, Builder, Built, CacheRecord, ClientFiles, Description,
-    PruneCache, Question, StoredImage,
+    BuildError, BuildErrorKind, BuildEvents, BuildRequest, Builder, Built, CacheRecord, ClientFiles, ContextKey,
+    Description, PruneCache, Question, StoredImage,
 };
 use skep_backend::image_transfer::Archive;
 use skep_engine::images::{Clock, Images};
@@ -154,6 +156,14 @@ impl Builder for NodeBuilder {
         context::receive(&self.builds.0.root, archive).await
     }
 
+    async fn keep_context(&self, archive: Archive, key: &ContextKey) -> Result<Arc<dyn ClientFiles>, BuildError> {
+        context::keep(&self.builds.0.root, self.cache(), archive, key).await
+    }
+
+    async fn kept_context(&self, key: &ContextKey) -> Result<Option<Arc<dyn ClientFiles>>, BuildError> {
+        context::kept(&self.builds.0.root, self.cache(), key).await
+    }
+
     async fn store_image(
         &self,
         built: &Built,
@@ -211,6 +221,8 @@ impl Builder for NodeBuilder {
             match key.as_str() {
                 "id" => prune.ids = values,
                 "type" => prune.kinds = values,
+                // `docker system prune` passes them on, and Docker ignores them: no entry has a label.
+                "label" | "label!" => {}
                 // These filters match the default.
                 "inuse" | "private" if values.iter().all(|value| matches!(value.as_str(), "false" | "0")) => {}
                 other => {

@@ -44,6 +44,10 @@ impl<S: Sink> Sink for Filtered<S> {
         self.sink.entry(id, stat)
     }
 
+    fn listed(&mut self) -> Vec<u32> {
+        self.sink.listed()
+    }
+
     fn data(&mut self, id: u32, data: &[u8]) -> io::Result<()> {
         self.sink.data(id, data)
     }

@@ -1,6 +1,6 @@
 //! Folders of a client, received into a directory of this node.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
@@ -25,8 +25,11 @@ use crate::wire::Stat;
 const CAPABILITY: &str = "security.capability";
 /// Limit on the links that lead to a Dockerfile or `.dockerignore`.
 const MAX_LINKS: usize = 40;
-/// Smaller files are always received, in bytes: they cost little more than their entry in the list.
-const ALWAYS_RECEIVED: i64 = 1 << 20;
+/// Bytes below which a file is small.
+const SMALL: i64 = 1 << 20;
+/// So many of the small files that look unchanged are compared all the same: the newest ones. A client names its folder
+/// only by its base name, and a checkout or a script gives different files in two folders the same size and time.
+const COMPARED: usize = 500;
 
 /// A folder that the client offers on a session.
 pub struct SessionFiles {
@@ -146,6 +149,8 @@ struct Directory {
     open: Vec<OpenDirectory>,
     /// Files whose content arrives.
     files: HashMap<u32, Arriving>,
+    /// The newest small files that look unchanged, by their times and ids.
+    newest: BTreeMap<(i64, u32), Arriving>,
     /// No file is trusted for its size and time.
     is_fresh: bool,
 }
@@ -195,7 +200,24 @@ impl Directory {
         let fd = rustix::fs::open(root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let root = fd.try_clone()?;
         let top = OpenDirectory { path: String::new(), fd, names: HashSet::new(), stat: None };
-        Ok(Self { root, open: vec![top], files: HashMap::new(), is_fresh })
+        Ok(Self { root, open: vec![top], files: HashMap::new(), newest: BTreeMap::new(), is_fresh })
+    }
+
+    /// Takes a file that looks unchanged. Returns whether its content is wanted now, to be compared.
+    fn keep(&mut self, id: u32, stat: &Stat, file: File, is_trusted: bool) -> bool {
+        if stat.size == 0 || (is_trusted && stat.size >= SMALL) {
+            return false;
+        }
+        let arriving = Arriving { file, stat: stat.clone(), position: 0, is_changed: false };
+        if !is_trusted {
+            self.files.insert(id, arriving);
+            return true;
+        }
+        self.newest.insert((stat.mod_time, id), arriving);
+        if self.newest.len() > COMPARED {
+            self.newest.pop_first();
+        }
+        false
     }
 
     /// Closes directories until the last one is that of `parent`.
@@ -244,12 +266,8 @@ impl Sink for Directory {
                 }
                 if let Some(file) = open_alike(fd, name, stat) {
                     // A time in whole seconds was set by a tool, and says nothing of the content.
-                    let is_trusted = !self.is_fresh && stat.size >= ALWAYS_RECEIVED && time(stat).tv_nsec != 0;
-                    if is_trusted || stat.size == 0 {
-                        return Ok(false);
-                    }
-                    self.files.insert(id, Arriving { file, stat: stat.clone(), position: 0, is_changed: false });
-                    return Ok(true);
+                    let is_trusted = !self.is_fresh && time(stat).tv_nsec != 0;
+                    return Ok(self.keep(id, stat, file, is_trusted));
                 }
                 remove(fd, name)?;
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -282,6 +300,12 @@ impl Sink for Directory {
             // Devices, pipes and sockets are no part of a context.
             _ => Ok(false),
         }
+    }
+
+    fn listed(&mut self) -> Vec<u32> {
+        let ids = self.newest.keys().map(|(_, id)| *id).collect();
+        self.files.extend(std::mem::take(&mut self.newest).into_iter().map(|((_, id), file)| (id, file)));
+        ids
     }
 
     fn data(&mut self, id: u32, data: &[u8]) -> io::Result<()> {
@@ -385,18 +409,21 @@ mod tests {
     }
 
     /// Sends entries, and the text of each file that is wanted.
-    fn send(root: &Path, entries: &[(Stat, &str)]) -> io::Result<u32> {
+    fn send(root: &Path, entries: &[(Stat, &str)]) -> io::Result<usize> {
         let mut directory = Directory::open(root, false)?;
-        let mut wanted = 0;
-        for (id, (stat, text)) in (0..).zip(entries) {
+        let mut wanted = Vec::new();
+        for (id, (stat, _)) in (0..).zip(entries) {
             if directory.entry(id, stat)? {
-                wanted += 1;
-                directory.data(id, text.as_bytes())?;
-                directory.complete(id)?;
+                wanted.push(id);
             }
         }
+        wanted.extend(directory.listed());
+        for &id in &wanted {
+            directory.data(id, entries[id as usize].1.as_bytes())?;
+            directory.complete(id)?;
+        }
         directory.finish()?;
-        Ok(wanted)
+        Ok(wanted.len())
     }
 
     #[test]
@@ -424,12 +451,23 @@ mod tests {
         };
         let small = stat("f", 0o644, 4);
         assert_eq!([after(&small, "shop"), after(&small, "blog"), after(&small, "blog")], [(1, true); 3]);
-        let large = stat("f", 0o644, ALWAYS_RECEIVED);
+        let large = stat("f", 0o644, SMALL);
         let [a, b] = ["a", "b"].map(|text| text.repeat(1 << 20));
         assert_eq!([after(&large, &a), after(&large, &a)], [(1, true), (0, true)]);
         assert!(Directory::open(root.path(), true).unwrap().entry(0, &large).unwrap());
         let fixed = Stat { mod_time: 0, ..large };
         assert_eq!([after(&fixed, &a), after(&fixed, &b)], [(1, true); 2]);
+    }
+
+    #[test]
+    fn of_many_small_files_only_the_newest_are_compared() {
+        let root = tempfile::tempdir().unwrap();
+        let mut entries: Vec<_> = (0..COMPARED + 20).map(|at| (stat(&format!("f{at:04}"), 0o644, 4), "shop")).collect();
+        entries[0].0.mod_time += 1;
+        assert_eq!(send(root.path(), &entries).unwrap(), COMPARED + 20);
+        entries[0].1 = "blog";
+        assert_eq!(send(root.path(), &entries).unwrap(), COMPARED);
+        assert_eq!(std::fs::read_to_string(root.path().join("f0000")).unwrap(), "blog");
     }
 
     #[test]

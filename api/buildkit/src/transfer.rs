@@ -48,6 +48,10 @@ const MAX_PATTERNS: usize = 300;
 pub trait Sink: Send + 'static {
     /// Takes an entry; returns whether its content is wanted.
     fn entry(&mut self, id: u32, stat: &Stat) -> io::Result<bool>;
+    /// All entries have come. Returns the ids of further contents that are wanted.
+    fn listed(&mut self) -> Vec<u32> {
+        Vec::new()
+    }
     /// Takes a part of a wanted content.
     fn data(&mut self, id: u32, data: &[u8]) -> io::Result<()>;
     /// A wanted content is complete.
@@ -165,7 +169,10 @@ impl<S: Sink> Transfer<S> {
                 }
                 self.last_path = stat.path;
             }
-            (Type::Stat, None) => self.is_listed = true,
+            (Type::Stat, None) => {
+                self.is_listed = true;
+                self.wanted.extend(self.sink.listed());
+            }
             (Type::Data, _) if packet.data.is_empty() => {
                 self.sink.complete(packet.id).map_err(|error| on_disk("a file of the context", &error))?;
                 self.open = self.open.saturating_sub(1);

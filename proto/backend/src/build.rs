@@ -37,6 +37,17 @@ pub trait Builder: Send + Sync + 'static {
         ))
     }
 
+    /// The same, and the node keeps the files for [`Self::kept_context`], in place of earlier ones of that place, if a
+    /// build reads all of them.
+    async fn keep_context(&self, archive: Archive, _key: &ContextKey) -> Result<Arc<dyn ClientFiles>, BuildError> {
+        self.receive_context(archive).await
+    }
+
+    /// `None` if the node lacks these files, or another build uses them.
+    async fn kept_context(&self, _key: &ContextKey) -> Result<Option<Arc<dyn ClientFiles>>, BuildError> {
+        Ok(None)
+    }
+
     /// Puts a result into the node's image store under complete names (`docker.io/library/web:latest`), or without one.
     async fn store_image(
         &self,
@@ -70,6 +81,14 @@ pub trait Builder: Send + Sync + 'static {
     async fn cache(&self) -> Result<Vec<CacheRecord>, BuildError>;
     /// Removes records of the cache that nothing uses; returns them.
     async fn prune_cache(&self, options: PruneCache) -> Result<Vec<CacheRecord>, BuildError>;
+}
+
+/// A client's folder in one state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContextKey {
+    pub place: String,
+    /// It changes with each change of the files, and is not empty.
+    pub stamp: String,
 }
 
 #[derive(Clone)]
@@ -149,6 +168,8 @@ pub trait ClientFiles: Send + Sync + 'static {
     fn folder(&self) -> Option<PathBuf> {
         None
     }
+    /// Says that the build reads all of [`Self::folder`].
+    fn note_whole_use(&self) {}
     /// Equal for the same folder of the same client in a later build; `None` if unknown.
     fn identity(&self) -> Option<String> {
         None

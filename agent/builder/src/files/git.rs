@@ -15,15 +15,10 @@ use skep_proto::git::{GitAddress, GitScheme};
 
 use super::git_command::{Git, GitError};
 use super::git_lfs;
-use skep_engine::images::{public_addresses, public_target};
+use crate::web::{Network, Web};
 
 /// Submodules of submodules that are fetched.
 const MAX_DEPTH: usize = 5;
-/// What git asks a web server for first.
-const FIRST: &str = "/info/refs?service=git-upload-pack";
-/// First release that has `http.curloptResolve`, by which git connects only to the addresses that were checked.
-const PINS_ADDRESSES: (u32, u32) = (2, 37);
-
 /// Digits of an id in a repository with SHA-256.
 const SHA256_DIGITS: usize = 64;
 
@@ -35,7 +30,7 @@ pub struct GitAccess {
     /// Socket of the client's SSH agent.
     pub ssh_agent: Option<PathBuf>,
     pub ssh_key: Option<SshKey>,
-    /// A file of PEM certificates that replace the node's. Redirects are then not followed.
+    /// A file of PEM certificates that replace the node's.
     pub certificates: Option<PathBuf>,
     /// For what is fetched, and again for what is checked out, submodules included.
     pub max_bytes: Option<u64>,
@@ -74,7 +69,7 @@ pub async fn fetch_git(
 ) -> Result<PathBuf, GitError> {
     let tree = work.join("tree");
     tokio::fs::create_dir_all(&tree).await?;
-    let git = Fetch::new(address, access, work).repository(address, &tree, 0).await?;
+    let git = Fetch::new(address, access, work).await?.repository(address, &tree, 0).await?;
     if keeps_git {
         git.run(&["config", "core.bare", "false"]).await?;
         git.run(&["config", "remote.origin.url", &address.to_string()]).await?;
@@ -93,6 +88,7 @@ pub async fn fetch_git(
 
 pub(super) struct Fetch<'a> {
     pub(super) access: &'a GitAccess,
+    pub(super) web: Web,
     work: &'a Path,
     /// The outermost repository. Only its host gets what the client gave.
     top: &'a GitAddress,
@@ -101,8 +97,16 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'f> Fetch<'f> {
-    pub(super) fn new(address: &'f GitAddress, access: &'f GitAccess, work: &'f Path) -> Self {
-        Self { access, work, top: address, bytes: AtomicU64::new(0) }
+    pub(super) async fn new(address: &'f GitAddress, access: &'f GitAccess, work: &'f Path) -> Result<Self, GitError> {
+        let mut web = Web::new(Network::of_node());
+        if let Some(path) = &access.certificates {
+            web = web.trusting(&tokio::fs::read(path).await?)?;
+        }
+        Ok(Self { access, web, work, top: address, bytes: AtomicU64::new(0) })
+    }
+
+    pub(super) fn is_top_host(&self, address: &GitAddress) -> bool {
+        address.host == self.top.host
     }
 
     /// An empty repository whose remote is the address.
@@ -133,7 +137,7 @@ impl<'f> Fetch<'f> {
     /// The client's header, if this web server may get it. A repository cannot have it sent in the clear.
     pub(super) fn authorization(&self, server: &GitAddress) -> Option<String> {
         let is_safe = server.scheme == GitScheme::Https || self.top.scheme == GitScheme::Http;
-        if server.host == self.top.host && is_safe { self.access.authorization.clone() } else { None }
+        if self.is_top_host(server) && is_safe { self.access.authorization.clone() } else { None }
     }
 
     /// Fetches the address's commit into a new repository, which must have the hash function of the remote one.
@@ -210,90 +214,10 @@ impl<'f> Fetch<'f> {
         }
         .boxed()
     }
-
-    /// Lets git connect to the address, and to nothing else.
-    async fn connect(&self, address: &GitAddress, git: &mut Git) -> Result<(), GitError> {
-        let refused = |error: skep_engine::images::ImageError| GitError::Invalid(skep_proto::chain(&error));
-        let is_client_s = address.host == self.top.host;
-        match address.scheme {
-            GitScheme::Https | GitScheme::Http => {
-                let first = format!("{}{FIRST}", address.to_string().trim_end_matches('/'));
-                let first = match &self.access.certificates {
-                    Some(file) if is_client_s => {
-                        git.set("http.sslCAInfo", file.display().to_string());
-                        first
-                    }
-                    _ => public_target(&first).await.map_err(refused)?,
-                };
-                // Some servers send strangers to a page for logins.
-                let found = first.strip_suffix(FIRST).and_then(|url| GitAddress::parse(url).ok());
-                let found = found.unwrap_or_else(|| address.clone());
-                let port = found.port.unwrap_or(found.scheme.port());
-                let pinned = public_addresses(&found.host, port).await.map_err(refused)?;
-                if found.host.parse::<std::net::IpAddr>().is_err() {
-                    git.require(PINS_ADDRESSES).await?;
-                    let pinned: Vec<String> = pinned.iter().map(|pin| bracketed(pin.ip())).collect();
-                    git.set("http.curloptResolve", format!("{}:{port}:{}", found.host, pinned.join(",")));
-                }
-                let login = (!address.login.is_empty()).then(|| basic(&address.login));
-                let given = self.authorization(address);
-                // Not after a redirect to another host, nor to one that would send it in the clear.
-                let is_safe =
-                    found.host == address.host && (found.scheme == address.scheme || found.scheme == GitScheme::Https);
-                if let Some(value) = login.or(given)
-                    && is_safe
-                {
-                    git.set("http.extraHeader", format!("Authorization: {value}"));
-                }
-                git.allow(if found.scheme == GitScheme::Https { "https" } else { "http" });
-                git.set("remote.origin.url", found.to_string());
-            }
-            GitScheme::Ssh => {
-                let port = address.port.unwrap_or(address.scheme.port());
-                let pinned = public_addresses(&address.host, port).await.map_err(refused)?[0].ip();
-                let name = if port == 22 { address.host.clone() } else { format!("[{}]:{port}", address.host) };
-                // The key of the host must be known to the node: there is nobody who could be asked. Keys of the node's own
-                // users are not for strangers.
-                let ssh_key = if is_client_s { self.access.ssh_key.as_ref() } else { None };
-                let keys = match ssh_key {
-                    Some(SshKey { identity, known_hosts, trusts_first_key }) => format!(
-                        "'-oIdentityFile=\"{}\"' '-oUserKnownHostsFile=\"{}\"' -oStrictHostKeyChecking={} -oCheckHostIP=no",
-                        identity.display(),
-                        known_hosts.display(),
-                        if *trusts_first_key { "accept-new" } else { "yes" }
-                    ),
-                    None => "-oIdentityFile=none -oUserKnownHostsFile=none -oStrictHostKeyChecking=yes".to_owned(),
-                };
-                let connection =
-                    format!("-oBatchMode=yes -oConnectTimeout=15 -oHostName={pinned} '-oHostKeyAlias={name}'");
-                let ssh = format!("ssh -F /dev/null -oLogLevel=ERROR {keys} {connection}");
-                git.set("alias.over-ssh", format!("!{ssh} -p {port} --"));
-                git.env("GIT_SSH_COMMAND", ssh);
-                git.env("GIT_SSH_VARIANT", "ssh");
-                if is_client_s && let Some(agent) = self.access.ssh_agent.as_ref() {
-                    git.env("SSH_AUTH_SOCK", agent.display().to_string());
-                }
-                git.allow("ssh");
-                git.set("remote.origin.url", address.ssh_remote());
-            }
-            GitScheme::Git => {
-                let port = address.port.unwrap_or(address.scheme.port());
-                let pinned = public_addresses(&address.host, port).await.map_err(refused)?[0];
-                git.env("GIT_OVERRIDE_VIRTUAL_HOST", address.host.clone());
-                git.allow("git");
-                git.set("remote.origin.url", format!("git://{pinned}{}", address.path));
-            }
-        }
-        Ok(())
-    }
 }
 
-fn basic(login: &str) -> String {
+pub(super) fn basic(login: &str) -> String {
     format!("Basic {}", BASE64_STANDARD.encode(login))
-}
-
-fn bracketed(address: std::net::IpAddr) -> String {
-    if address.is_ipv6() { format!("[{address}]") } else { address.to_string() }
 }
 
 /// Fetches what the address names; returns its commit.
@@ -359,12 +283,12 @@ async fn submodules(git: &Git, address: &GitAddress, commit: &str) -> Result<Vec
 mod tests {
     use super::*;
 
-    #[test]
-    fn credentials_stay_with_their_host_and_are_never_sent_in_the_clear() {
+    #[tokio::test]
+    async fn credentials_stay_with_their_host_and_are_never_sent_in_the_clear() {
         let address = |text| GitAddress::parse(text).unwrap();
         let access = GitAccess { authorization: Some("token".into()), ..GitAccess::default() };
         let top = address("ci@a.test:team/shop.git");
-        let fetch = Fetch::new(&top, &access, Path::new("/"));
+        let fetch = Fetch::new(&top, &access, Path::new("/")).await.unwrap();
         let servers = ["https://a.test/lib", "http://a.test/lib", "https://b.test/lib"];
         assert_eq!(servers.map(|server| fetch.authorization(&address(server)).is_some()), [true, false, false]);
 

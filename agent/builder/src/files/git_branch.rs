@@ -31,7 +31,7 @@ pub async fn other_branches(
     access: &GitAccess,
     work: &Path,
 ) -> Result<BTreeMap<String, String>, GitError> {
-    let git = Fetch::new(address, access, work).open(address, work).await?;
+    let git = Fetch::new(address, access, work).await?.open(address, work).await?;
     let listed = git.run(&["ls-remote", "--symref", "origin", "HEAD", "refs/heads/*"]).await?;
     if listed.len() as u64 >= MAX_OUTPUT {
         return Err(GitError::Invalid("it has too many branches to list: delete those that are merged".into()));
@@ -54,7 +54,7 @@ struct RemoteReference {
 
 /// Finds the branch, or else the tag with its name, as `git clone --branch` does.
 async fn find(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<RemoteReference, GitError> {
-    let git = Fetch::new(address, access, work).open(address, work).await?;
+    let git = Fetch::new(address, access, work).await?.open(address, work).await?;
     let (names, missing) = match address.reference.strip_prefix("refs/heads/") {
         // `^{}` is the commit of an annotated tag.
         Some(name) => (
@@ -84,7 +84,7 @@ pub async fn fetch_branch(
     let reference =
         if address.reference.is_empty() { String::new() } else { find(address, access, work).await?.full_name };
     let address = &GitAddress { reference, ..address.clone() };
-    let git = Fetch::new(address, access, work).repository(address, tree, 0).await?;
+    let git = Fetch::new(address, access, work).await?.repository(address, tree, 0).await?;
     let described = git.run(&["log", "-1", "--format=%H%x00%an%x00%s", "HEAD"]).await?;
     let mut parts = described.trim_end().splitn(3, '\0').map(str::to_owned);
     let mut next = || parts.next().unwrap_or_default();

@@ -3,13 +3,20 @@
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process_group, prlimit};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
+use crate::web::WebError;
+
 /// Limit on the output of one command that is kept, in bytes. A `.gitmodules` is far smaller.
 pub(super) const MAX_OUTPUT: u64 = 4 << 20;
+/// How ssh and git begin the message about an address that does not accept the connection.
+const NOT_CONNECTED: [&str; 2] = ["ssh: connect to host ", "unable to connect to "];
+
+type Settings = Vec<(&'static str, String)>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GitError {
@@ -27,6 +34,12 @@ pub enum GitError {
     Part(String, Box<GitError>),
     #[error("fetching a git repository: {0}")]
     Io(#[from] io::Error),
+}
+
+impl From<WebError> for GitError {
+    fn from(error: WebError) -> Self {
+        Self::Invalid(error.to_string())
+    }
 }
 
 impl GitError {
@@ -59,7 +72,10 @@ pub struct Git {
     pub dir: PathBuf,
     tree: PathBuf,
     env: Vec<(&'static str, String)>,
-    settings: Vec<(&'static str, String)>,
+    settings: Settings,
+    /// Further settings for each address of the server, and the position of those in use.
+    ways: Vec<Settings>,
+    way: AtomicUsize,
     /// Of each file that git writes.
     max_bytes: Option<u64>,
 }
@@ -92,12 +108,19 @@ impl Git {
             tree,
             env,
             settings: settings.map(|(name, value)| (name, value.to_owned())).into(),
+            ways: Vec::new(),
+            way: AtomicUsize::new(0),
             max_bytes: None,
         }
     }
 
     pub fn set(&mut self, key: &'static str, value: impl Into<String>) {
         self.settings.push((key, value.into()));
+    }
+
+    /// Adds the settings for one more address of the server. It is used if the earlier ones refuse the connection.
+    pub fn add_way(&mut self, settings: Settings) {
+        self.ways.push(settings);
     }
 
     pub fn env(&mut self, name: &'static str, value: impl Into<String>) {
@@ -140,6 +163,20 @@ impl Git {
 
     /// Runs a command; returns its output.
     pub async fn run(&self, arguments: &[&str]) -> Result<String, GitError> {
+        loop {
+            let way = self.way.load(Ordering::Relaxed);
+            match self.run_by(self.ways.get(way), arguments).await {
+                Err(GitError::Failed(text))
+                    if way + 1 < self.ways.len() && NOT_CONNECTED.iter().any(|start| text.starts_with(start)) =>
+                {
+                    self.way.store(way + 1, Ordering::Relaxed);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn run_by(&self, way: Option<&Settings>, arguments: &[&str]) -> Result<String, GitError> {
         let mut command = Command::new("git");
         command.args(arguments).env_clear().current_dir("/").process_group(0);
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
@@ -147,8 +184,9 @@ impl Git {
         if arguments.first() == Some(&"checkout") {
             command.env("GIT_WORK_TREE", &self.tree);
         }
-        command.env("GIT_CONFIG_COUNT", self.settings.len().to_string());
-        for (number, (key, value)) in self.settings.iter().enumerate() {
+        let settings: Vec<_> = self.settings.iter().chain(way.into_iter().flatten()).collect();
+        command.env("GIT_CONFIG_COUNT", settings.len().to_string());
+        for (number, (key, value)) in settings.into_iter().enumerate() {
             command.env(format!("GIT_CONFIG_KEY_{number}"), key).env(format!("GIT_CONFIG_VALUE_{number}"), value);
         }
         let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();

@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use futures_util::TryStreamExt;
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use reqwest::Response;
 use serde::{Deserialize, Serialize};
-use skep_engine::images::{ImageError, PublicClient};
 use skep_proto::digest::{Digest, Hasher};
 use skep_proto::git::{GitAddress, GitScheme};
 use tokio::io::AsyncWriteExt;
 
 use super::git::Fetch;
 use super::git_command::{Git, GitError, MAX_OUTPUT};
+use crate::web::{self, WebError};
 
 const VERSION: &str = "version https://git-lfs.github.com/spec/v1";
 const MEDIA_TYPE: &str = "application/vnd.git-lfs+json";
@@ -62,7 +63,6 @@ struct Actions {
 
 struct Server<'a> {
     fetch: &'a Fetch<'a>,
-    client: PublicClient,
     endpoint: Link,
 }
 
@@ -72,12 +72,7 @@ pub(super) async fn fetch(fetch: &Fetch<'_>, git: &Git, address: &GitAddress, tr
         return Ok(());
     }
     files.iter().try_for_each(|file| fetch.spend(file.pointer.size))?;
-    let certificates = match &fetch.access.certificates {
-        Some(path) => tokio::fs::read(path).await?,
-        None => Vec::new(),
-    };
-    let client = PublicClient::new(&certificates).map_err(failed)?;
-    let server = &Server { fetch, client, endpoint: endpoint(git, address).await };
+    let server = &Server { fetch, endpoint: endpoint(git, address).await };
     for files in files.chunks(BATCH) {
         let batch = &server.batch(files).await.map_err(|error| files[0].named_in(error))?;
         for files in files.chunks(PARALLEL) {
@@ -147,9 +142,9 @@ impl Server<'_> {
         let mut headers = self.headers(&self.endpoint);
         headers.extend(["Accept", "Content-Type"].map(|name| (name.to_owned(), MEDIA_TYPE.to_owned())));
         let url = format!("{}/objects/batch", self.endpoint.href.trim_end_matches('/'));
-        let mut answer = self.client.send(&url, &headers, Some(body.to_string())).await.map_err(failed)?;
+        let mut answer = self.send(&url, headers, Some(body.to_string())).await?;
         let mut json = Vec::new();
-        while let Some(part) = answer.try_next().await?
+        while let Some(part) = next_part(&mut answer).await?
             && (json.len() as u64) < MAX_OUTPUT
         {
             json.extend_from_slice(&part);
@@ -161,18 +156,32 @@ impl Server<'_> {
         let object = batch.objects.iter().find(|object| object.oid == file.pointer.oid);
         let link = object.and_then(|object| object.actions.as_ref()?.download.as_ref());
         let link = link.ok_or_else(|| GitError::Failed("the server lacks it: run `git lfs push --all`".to_owned()))?;
-        let mut content = self.client.send(&link.href, &self.headers(link), None).await.map_err(failed)?;
+        let mut content = self.send(&link.href, self.headers(link), None).await?;
         let wrong = || GitError::Failed("the server sends another content than the commit names".to_owned());
         let mut out = tokio::fs::File::create(&file.path).await?;
         let mut hasher = Hasher::default();
         let mut left = file.pointer.size;
-        while let Some(part) = content.try_next().await? {
+        while let Some(part) = next_part(&mut content).await? {
             left = left.checked_sub(part.len() as u64).ok_or_else(wrong)?;
             hasher.update(&part);
             out.write_all(&part).await?;
         }
         out.flush().await?;
         if hasher.finish().hex() == file.pointer.oid { Ok(()) } else { Err(wrong()) }
+    }
+
+    async fn send(
+        &self,
+        url: &str,
+        headers: BTreeMap<String, String>,
+        body: Option<String>,
+    ) -> Result<Response, GitError> {
+        let answer = self.fetch.web.send(url, headers, body).await.map_err(failed)?;
+        if !answer.status().is_success() {
+            let host = answer.url().host_str().unwrap_or_default();
+            return Err(GitError::Failed(format!("{host} answers with {}", answer.status())));
+        }
+        Ok(answer)
     }
 
     /// The link's own, and the repository's login unless it has one. A signed address has its login in the query.
@@ -203,9 +212,13 @@ impl Pointer {
     }
 }
 
+async fn next_part(answer: &mut Response) -> Result<Option<Bytes>, GitError> {
+    answer.chunk().await.map_err(|error| failed(web::failed(answer.url(), error)))
+}
+
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn failed(error: ImageError) -> GitError {
-    GitError::Failed(skep_proto::chain(&error))
+fn failed(error: WebError) -> GitError {
+    GitError::Failed(error.to_string())
 }
 
 #[cfg(test)]

@@ -6,8 +6,6 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use rustix::fs::Stat;
 
-/// Smaller files are read as fast as they are found.
-const MIN_SIZE: i64 = 4 << 10;
 /// Files in memory, about 100 bytes each.
 const MAX_FILES: usize = 100_000;
 /// Two writes within this time can leave the same time of change: the kernel's clock for files ticks every 10 ms or faster.
@@ -40,9 +38,6 @@ pub struct KnownFiles(Mutex<HashMap<Version, [u8; 32]>>);
 impl KnownFiles {
     /// The content's digest; `read` computes it unless it is known.
     pub fn digest<E>(&self, stat: &Stat, read: impl FnOnce() -> Result<[u8; 32], E>) -> Result<[u8; 32], E> {
-        if stat.st_size < MIN_SIZE {
-            return read();
-        }
         let version = Version {
             device: stat.st_dev,
             inode: stat.st_ino,
@@ -92,7 +87,7 @@ mod tests {
             }
             reads
         };
-        assert_eq!([digest(MIN_SIZE), digest(MIN_SIZE + 1), digest(1)], [1, 2, 4]);
+        assert_eq!([digest(5000), digest(5000), digest(1)], [1, 2, 3]);
     }
 
     #[test]

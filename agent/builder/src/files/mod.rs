@@ -7,6 +7,7 @@ mod digest;
 mod git;
 mod git_branch;
 mod git_command;
+mod git_connection;
 mod git_lfs;
 mod in_order;
 mod known;

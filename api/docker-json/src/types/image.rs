@@ -163,6 +163,10 @@ pub enum Aux {
 /// Names the stack for which `POST /build` builds. The build then gets the stored logins, and its lines have
 /// [`BuildFact`]s.
 pub const STACK_HEADER: &str = "x-skep-stack";
+/// Headers of `POST /build` with `PLACE/STAMP`. With the first, the node keeps the body's files. With the second, it uses
+/// those that it has kept, or answers 404.
+pub const KEEP_CONTEXT_HEADER: &str = "x-skep-keep-context";
+pub const KEPT_CONTEXT_HEADER: &str = "x-skep-kept-context";
 
 /// The key `skep` in a line of a build: what the line means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

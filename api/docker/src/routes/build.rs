@@ -25,6 +25,7 @@ use skep_proto::model::stack::rights::Right;
 use skep_stack::StackLimit;
 use tokio_util::sync::CancellationToken;
 
+use super::build_context;
 use super::build_output::{ClassicClient, Line, lines};
 use super::build_query::{BuildQuery, credentials};
 use super::build_session::{self, Uploads};
@@ -94,7 +95,7 @@ async fn build(
         return Ok(StatusCode::OK.into_response());
     }
     let context = match query.remote.as_str() {
-        "" => Context::Client(builder.receive_context(body_stream(request.into_body())).await?),
+        "" => Context::Client(build_context::receive(&*builder, request).await?),
         url => Context::Url(url.to_owned()),
     };
     let (lines, mut sent) = lines();

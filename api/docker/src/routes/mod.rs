@@ -3,6 +3,7 @@
 
 mod ancestors;
 pub(crate) mod build;
+mod build_context;
 pub(crate) mod build_logins;
 mod build_output;
 mod build_query;

@@ -14,6 +14,7 @@ use skep_proto::git::GitAddress;
 use skep_proto::glob::Ignore;
 use skep_proto::text::decode;
 
+use super::stamp::Selection;
 use crate::client::{Body, whole};
 
 /// Name that a Dockerfile from outside the folder has in the archive.
@@ -27,6 +28,8 @@ pub struct Prepared {
     /// A URL that the daemon fetches; empty for the body.
     pub remote: String,
     pub body: Body,
+    /// Names a large folder in its present state.
+    pub key: Option<String>,
 }
 
 /// Begins to read the context. `file` is that of `--file`, `inline` the text of a Dockerfile in its place.
@@ -37,7 +40,7 @@ pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>, left_out: &
         return from_input(dockerfile);
     }
     if GitAddress::is_git(path) || ["http://", "https://"].iter().any(|start| path.starts_with(start)) {
-        return Ok(Prepared { dockerfile, remote: path.to_owned(), body: whole(Bytes::new()) });
+        return Ok(Prepared { dockerfile, remote: path.to_owned(), body: whole(Bytes::new()), key: None });
     }
     let folder =
         fs::canonicalize(path).with_context(|| format!("unable to prepare context: path {path:?} not found"))?;
@@ -77,12 +80,14 @@ pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>, left_out: &
     let ignore = ignored_with(&folder, &dockerfile, left_out)?;
     // The daemon takes both out again if they are excluded.
     let kept = vec![dockerfile.clone(), ".dockerignore".to_owned()];
+    // Before any file is read, so that a later change gives another key.
+    let key = Selection { folder: &folder, ignore: &ignore, kept: &kept, added: &added }.key(jiff::Timestamp::now());
     let packed = produce(move |out| {
         let folder = Node::of_user(&folder).map_err(std::io::Error::from)?;
         pack_context(Some(&folder), &ignore, &kept, &added, out)
     });
     let body = StreamBody::new(packed.map_ok(Frame::data)).boxed_unsync();
-    Ok(Prepared { dockerfile, remote: String::new(), body })
+    Ok(Prepared { dockerfile, remote: String::new(), body, key })
 }
 
 /// The patterns of the Dockerfile's own ignore file, else of the folder's.
@@ -131,5 +136,5 @@ fn from_input(dockerfile: String) -> anyhow::Result<Prepared> {
     });
     let dockerfile = if is_archive { dockerfile } else { ADDED.to_owned() };
     let body = StreamBody::new(packed.map_ok(Frame::data)).boxed_unsync();
-    Ok(Prepared { dockerfile, remote: String::new(), body })
+    Ok(Prepared { dockerfile, remote: String::new(), body, key: None })
 }

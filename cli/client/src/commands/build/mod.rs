@@ -3,19 +3,21 @@
 mod context;
 mod follow;
 mod prune;
+mod stamp;
 
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use http::Method;
+use http::{Method, Response};
+use hyper::body::Incoming;
 use serde_json::{Map, Value, json};
-use skep_docker_json::types::image::STACK_HEADER;
+use skep_docker_json::types::image::{KEEP_CONTEXT_HEADER, KEPT_CONTEXT_HEADER, STACK_HEADER};
 
 use super::pairs;
 use super::service::values::{bytes, ulimit};
-use crate::client::{Client, credentials, encode};
+use crate::client::{ApiError, Body, Client, credentials, encode, whole};
 
 pub use context::{ignored, patterns_of};
 pub use follow::Outcome;
@@ -129,7 +131,7 @@ pub async fn run(flags: BuildFlags, client: &Client) -> anyhow::Result<ExitCode>
 /// When the context cannot be read, or the daemon refuses the build.
 pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<Outcome> {
     let prepared = context::prepare(&flags.path, flags.file.as_deref(), flags.inline.as_deref(), &flags.left_out)?;
-    let context::Prepared { dockerfile, remote, body } = prepared;
+    let context::Prepared { dockerfile, remote, body, key } = prepared;
     let mut query = query(&flags)?;
     query.push(("dockerfile", dockerfile));
     query.push(("remote", remote));
@@ -143,8 +145,29 @@ pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Se
         [("X-Registry-Config", &config[..]), ("Content-Type", "application/x-tar"), ("Transfer-Encoding", "chunked")];
     let headers: Vec<_> =
         headers.into_iter().chain(flags.stack.as_deref().map(|stack| (STACK_HEADER, stack))).collect();
-    let answer = client.open(Method::POST, &format!("/build?{}", query.join("&")), &headers, body).await?;
+    let path = format!("/build?{}", query.join("&"));
+    let answer = match key {
+        Some(key) if !flags.no_cache => send_unless_kept(client, &path, &headers, &key, body).await?,
+        Some(_) | None => client.open(Method::POST, &path, &headers, body).await?,
+    };
     follow::follow(answer, flags.iidfile.as_deref(), out).await
+}
+
+/// Sends the files only if the daemon has not kept them. One that keeps none complains of a missing Dockerfile.
+async fn send_unless_kept(
+    client: &Client,
+    path: &str,
+    headers: &[(&str, &str)],
+    key: &str,
+    files: Body,
+) -> anyhow::Result<Response<Incoming>> {
+    let asking = [headers, &[(KEPT_CONTEXT_HEADER, key)]].concat();
+    match client.open(Method::POST, path, &asking, whole("")).await {
+        Err(error) if error.is::<ApiError>() => {
+            client.open(Method::POST, path, &[headers, &[(KEEP_CONTEXT_HEADER, key)]].concat(), files).await
+        }
+        answer => answer,
+    }
 }
 
 fn query(flags: &BuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
