@@ -17,8 +17,8 @@ const MISSING: [(&str, &str); 3] = [
     ),
     (
         "/var/lib/docker/volumes",
-        "Docker's folder of volumes is not where skep keeps them: mount the volumes by name, or see `skep stack protect` for \
-         backups",
+        "skep keeps volumes in /var/lib/skep/volumes by default, not in Docker's folder: mount the volumes by name, or that \
+         folder read-only; see `skep stack protect` for backups",
     ),
     (
         "/var/lib/docker",

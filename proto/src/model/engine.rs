@@ -445,6 +445,8 @@ pub struct LocalNetwork {
     pub subnets: Vec<super::network::Subnet>,
     /// The subnets that the node has chosen.
     pub chosen: Vec<IpNet>,
+    /// The gateways of the subnets that were requested without one. Docker's inspection leaves them out.
+    pub implied_gateways: Vec<IpAddr>,
     /// Options of the IPAM driver as the client gave them, only for inspection.
     pub ipam_options: Option<BTreeMap<String, String>>,
     /// Addresses that are not assigned, by name.

@@ -345,8 +345,8 @@ fn published(lab: &Lab) {
     lab.docker("m1", "rm -f shown").unwrap();
     let inspected = json(lab, "m1", &["network", "inspect", "side"]);
     assert_eq!(
-        (&inspected["EnableIPv6"], &inspected["IPAM"]["Config"][1]["Gateway"]),
-        (&true.into(), &"fd79::1".into())
+        (&inspected["EnableIPv6"], &inspected["IPAM"]["Config"][1]["Subnet"]),
+        (&true.into(), &"fd79::/64".into())
     );
     lab.docker("m1", "network rm side").unwrap();
 }

@@ -18,8 +18,7 @@ fn networks_of_a_node_have_dockers_options() {
     let option = "-o com.docker.network.container_iface_prefix=lan";
     docker(&format!("network create {option} --subnet 172.29.0.0/24 --aux-address nas=172.29.0.2 side"));
     let shown = lab.inspect("m1", "network", "side").unwrap();
-    let ipam =
-        json!([{"Subnet": "172.29.0.0/24", "Gateway": "172.29.0.1", "AuxiliaryAddresses": {"nas": "172.29.0.2"}}]);
+    let ipam = json!([{"Subnet": "172.29.0.0/24", "AuxiliaryAddresses": {"nas": "172.29.0.2"}}]);
     assert_eq!(shown["IPAM"]["Config"], ipam);
     docker(&format!("run -d --name box {SLEEP}"));
     let sysctl = "com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.log_martians=1";

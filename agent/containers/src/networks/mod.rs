@@ -71,6 +71,9 @@ struct StoredNetwork {
     chosen: Vec<IpNet>,
     /// Likewise.
     #[serde(default)]
+    implied_gateways: Vec<IpAddr>,
+    /// Likewise.
+    #[serde(default)]
     ipam_options: Option<Labels>,
 }
 
@@ -141,6 +144,7 @@ impl Networks {
                     ipv6: stored.ipv6 || subnets_have_ipv6,
                     subnets,
                     chosen: stored.chosen.clone(),
+                    implied_gateways: stored.implied_gateways.clone(),
                     ipam_options: stored.ipam_options.clone(),
                     reserved: stored.reserved.clone(),
                     internal: stored.internal,
@@ -178,6 +182,7 @@ fn predefined(now: Timestamp) -> Vec<StoredNetwork> {
             attachable: false,
             reserved: BTreeMap::new(),
             chosen: Vec::new(),
+            implied_gateways: Vec::new(),
             ipam_options: None,
         })
         .into()
@@ -254,6 +259,7 @@ impl NodeEngine {
         let stored = StoredNetwork {
             id: id.clone(),
             chosen: bridge.subnets.iter().map(|made| made.subnet).filter(is_chosen).collect(),
+            implied_gateways: network.implied_gateways,
             name: network.name,
             driver: if network.driver.is_empty() { "bridge".to_owned() } else { network.driver },
             subnets: bridge.subnets.iter().map(StoredSubnet::from).collect(),

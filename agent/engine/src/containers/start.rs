@@ -19,6 +19,10 @@ use crate::runtime::budget::has_refused_fork;
 use crate::runtime::health;
 use crate::runtime::namespaces::Joined;
 
+/// A container that removes itself exists for so long after its start. Clients such as docker-py inspect it and ask for
+/// its log only after the start, and count on the time that Docker needs for a short run.
+const LINGER: Duration = Duration::from_millis(300);
+
 impl Containers {
     /// Starts a container. `Ok(false)`: it is already running.
     ///
@@ -287,8 +291,25 @@ impl Containers {
         drop(run_state);
         if let Some(next) = next {
             self.restart_later(entry, next.delay);
-        } else if remove && let Err(error) = self.remove(entry.id, true).await {
-            tracing::error!(container.id = %entry.id, %error, "removing a container after its end");
+        } else if remove {
+            self.remove_after_end(&entry, state.started_at.map_or(LINGER, |started| now.since(started))).await;
+        }
+    }
+
+    /// `age` is the time since its start. A client that waits for it, or stops it, has no further request for it.
+    async fn remove_after_end(&self, entry: &Entry, age: Duration) {
+        if entry.progress.receiver_count() == 0 && age < LINGER {
+            let exits = entry.progress.borrow().exits;
+            let mut progress = entry.progress.subscribe();
+            let changed = progress.wait_for(|now| now.removed || now.running || now.exits > exits);
+            let has_changed = tokio::time::timeout(LINGER - age, changed).await.is_ok();
+            if has_changed || !entry.read(|record| record.config.auto_remove) {
+                return;
+            }
+        }
+        match self.remove(entry.id, true).await {
+            Ok(()) | Err(ContainerError::NotFound(_)) => {}
+            Err(error) => tracing::error!(container.id = %entry.id, %error, "removing a container after its end"),
         }
     }
 }

@@ -108,11 +108,14 @@ pub fn read(request: json::NetworkCreate) -> Result<NewNetwork, RequestError> {
             if ingress {
                 return Err(RequestError::bad_request("an ingress network has the driver overlay"));
             }
+            let subnets: Vec<Subnet> = configs.iter().map(subnet).collect::<Result<_, _>>()?;
+            let implied = configs.iter().zip(&subnets).filter(|(config, _)| config.gateway.is_none());
             Ok(NewNetwork::Local(LocalNetwork {
                 name,
                 driver: if driver.is_empty() { "bridge".into() } else { driver },
                 reserved: configs.iter().flat_map(|config| config.reserved.clone()).collect(),
-                subnets: configs.iter().map(subnet).collect::<Result<_, _>>()?,
+                implied_gateways: implied.map(|(_, subnet)| subnet.gateway).collect(),
+                subnets,
                 ipv6,
                 internal,
                 attachable,
@@ -180,6 +183,17 @@ fn show_subnets(subnets: &[Subnet], requested: &[IpamConfig]) -> Vec<json::IpamC
                 .collect(),
         })
         .collect()
+}
+
+/// Tools such as OpenTofu replace a network whose inspection has a gateway that they did not send.
+fn show_local_subnets(network: &LocalNetwork) -> Vec<json::IpamConfig> {
+    let mut shown = show_subnets(&network.subnets, &reserved(network));
+    for (config, subnet) in shown.iter_mut().zip(&network.subnets) {
+        if network.implied_gateways.contains(&subnet.gateway) {
+            config.gateway.clear();
+        }
+    }
+    shown
 }
 
 /// The reserved addresses of a node's network, each with its subnet.
@@ -253,7 +267,7 @@ pub fn show_local(network: &LocalNetwork, containers: &[&Container]) -> json::Ne
         ipam: json::Ipam {
             driver: "default".into(),
             options: network.ipam_options.clone(),
-            config: show_subnets(&network.subnets, &reserved(network)),
+            config: show_local_subnets(network),
         },
         internal: network.internal,
         attachable: network.attachable,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use skep_proto::model::addressing;
 
 use crate::types::network as json;
 
@@ -20,6 +21,9 @@ pub fn show_status(network: &json::Network) -> json::NetworkStatus {
         let range = config.ip_range.parse().unwrap_or(subnet);
         let mut used: BTreeSet<IpAddr> = used.iter().copied().filter(|address| subnet.contains(address)).collect();
         used.insert(subnet.network());
+        if network.scope == "local" && config.gateway.is_empty() {
+            used.extend(addressing::first_host(subnet));
+        }
         used.extend(Some(subnet.broadcast()).filter(IpAddr::is_ipv4));
         let size = 1_u128.checked_shl((range.max_prefix_len() - range.prefix_len()).into()).unwrap_or(u128::MAX);
         let free = size.saturating_sub(used.iter().filter(|address| range.contains(*address)).count() as u128);
