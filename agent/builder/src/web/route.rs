@@ -116,7 +116,7 @@ mod tests {
     }
 
     fn through(proxy: &str) -> Matcher {
-        Matcher::builder().all(proxy).no("192.0.2.9").build()
+        Matcher::builder().all(proxy).no("192.0.2.9").build_lossy()
     }
 
     #[tokio::test]

@@ -49,7 +49,7 @@ pub fn moved(to: &str) -> (u16, String) {
 /// An empty `proxy` is none.
 pub fn network(proxy: &str) -> Network {
     let is_local = |address| address == IpAddr::V4(FORBIDDEN);
-    Network { proxies: Matcher::builder().all(proxy).build(), is_local, is_own: is_local }
+    Network { proxies: Matcher::builder().all(proxy).build_lossy(), is_local, is_own: is_local }
 }
 
 #[tokio::test]
