@@ -1,0 +1,1 @@
+"""Generated pulls, judged by Docker: see tests/scripts/pulls."""
