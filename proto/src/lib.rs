@@ -10,6 +10,7 @@ pub mod digest;
 mod error;
 pub mod git;
 pub mod glob;
+pub mod image_json;
 pub mod labels;
 pub mod model;
 pub mod origin;

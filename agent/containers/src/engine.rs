@@ -464,6 +464,15 @@ impl Engine for NodeEngine {
         self.runner.images.login(server, username, password, user_agent).await.map_err(errors::image)
     }
 
+    async fn tag_digest(
+        &self,
+        reference: &Reference,
+        auth: Option<RegistryAuth>,
+        known: &[String],
+    ) -> Result<String, EngineError> {
+        self.runner.images.tag_digest(reference, auth.as_ref(), known).await.map_err(errors::image)
+    }
+
     async fn distribution(
         &self,
         reference: &Reference,

@@ -286,6 +286,16 @@ pub trait Engine: Send + Sync + 'static {
         auth: Option<RegistryAuth>,
     ) -> Result<Distribution, EngineError>;
 
+    /// The digest that a tag stands for in its registry. If that is one of `known`, the registry counts no pull.
+    async fn tag_digest(
+        &self,
+        reference: &Reference,
+        auth: Option<RegistryAuth>,
+        _known: &[String],
+    ) -> Result<String, EngineError> {
+        Ok(self.distribution(reference, auth).await?.digest)
+    }
+
     /// The documents of an image, for another node. Nodes with `ticket` may then read the image from this one.
     async fn image_manifest(
         &self,

@@ -81,7 +81,7 @@ impl Draft {
     /// [`ImageError::Malformed`].
     pub fn of(document: &str, layers: Vec<ImageLayer>) -> Result<Self, ImageError> {
         let ImageDocument { created, author, platform, layers: _, config } = ImageDocument::parse(document.as_bytes())?;
-        let raw: Value = serde_json::from_str(document)
+        let raw: Value = skep_proto::image_json::read(document.as_bytes())
             .map_err(|e| ImageError::Malformed(format!("malformed image configuration: {e}")))?;
         let created: Option<jiff::Timestamp> = created.parse().ok();
         let created = Timestamp(created.and_then(|at| u64::try_from(at.as_millisecond()).ok()).unwrap_or_default());
@@ -195,9 +195,9 @@ impl Images {
         Ok(ImageLayer { diff_id, blob: diff_id, media_type, size: layer.size })
     }
 
-    /// Directories of unpacked layers, in the same order.
+    /// The lower directories of an overlay with these layers, lowest first.
     pub fn layer_folders(&self, layers: &[ImageLayer]) -> Vec<PathBuf> {
-        layers.iter().map(|layer| self.0.layers.path(&layer.diff_id)).collect()
+        self.0.layers.lower_directories(layers.iter().map(|layer| layer.diff_id))
     }
 
     /// Bytes of a layer's files, and whether an image has the layer.

@@ -74,7 +74,7 @@ pub struct StoredImage {
 
 impl StoredImage {
     pub fn new(record: ImageRecord) -> Result<Self, ImageError> {
-        let document = ImageDocument::parse(record.document.as_bytes())?;
+        let document = ImageDocument::parse_stored(&record.document)?;
         Ok(Self { record, document })
     }
 

@@ -129,7 +129,7 @@ impl Images {
         layer: NewLayer,
     ) -> Result<PendingImage, ImageError> {
         let malformed = |e| ImageError::Malformed(format!("malformed image configuration: {e}"));
-        let mut document: Value = serde_json::from_str(&base.record.document).map_err(malformed)?;
+        let mut document: Value = skep_proto::image_json::read(base.record.document.as_bytes()).map_err(malformed)?;
         let Document::Manifest(manifest) = Document::parse(&self.0.content.read(&base.record.manifest)?)? else {
             return Err(ImageError::Malformed(format!("{} is no manifest", base.record.manifest)));
         };

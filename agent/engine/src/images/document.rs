@@ -1,12 +1,15 @@
 //! Manifests, indexes and configurations as JSON (OCI image-spec 1.1; Docker's image manifest version 2 schema 2).
 //!
-//! Unknown fields are ignored, and nulls count as absent: Docker writes many of them.
+//! All are read by [`image_json`], as Docker reads them. A field that only informs never makes a document malformed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use skep_proto::digest::Digest;
+use skep_proto::image_json;
 use skep_proto::model::Labels;
 use skep_proto::model::container::Healthcheck;
 use skep_proto::model::engine::ImageConfig;
@@ -26,6 +29,8 @@ pub const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list
 
 /// Limit on an image's layers: overlayfs mounts at most 500 (kernel, `OVL_MAX_STACK`).
 const MAX_LAYERS: usize = 500;
+/// Limit on the exposed ports that are kept, since a few ranges can name millions.
+const MAX_PORTS: usize = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it is taken apart right after it is parsed")]
@@ -43,8 +48,9 @@ pub struct Manifest {
     pub media_type: Option<String>,
     pub config: Descriptor,
     /// Lowest first.
+    #[serde(default)]
     pub layers: Vec<Descriptor>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "null_as_default")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "informative")]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -52,7 +58,9 @@ pub struct Manifest {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Index {
+    pub media_type: Option<String>,
     /// In the publisher's order of preference.
+    #[serde(deserialize_with = "readable_entries")]
     pub manifests: Vec<Descriptor>,
 }
 
@@ -67,7 +75,7 @@ pub struct Descriptor {
     pub size: u64,
     #[serde(default, skip_serializing)]
     pub platform: Option<Platform>,
-    #[serde(default, skip_serializing, deserialize_with = "null_as_default")]
+    #[serde(default, skip_serializing, deserialize_with = "informative")]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -93,15 +101,16 @@ impl Document {
             manifests: Option<serde::de::IgnoredAny>,
         }
         let malformed = |e| ImageError::Malformed(format!("malformed manifest: {e}"));
-        let header: Header = serde_json::from_slice(bytes).map_err(malformed)?;
+        let json: Value = image_json::read(bytes).map_err(malformed)?;
+        let header = Header::deserialize(&json).map_err(malformed)?;
         if header.schema_version != 2 {
             return Err(ImageError::Unsupported(format!("image manifest schema version {}", header.schema_version)));
         }
         let media_type = header.media_type.as_deref().unwrap_or_default();
         if matches!(media_type, OCI_INDEX | DOCKER_LIST) || header.manifests.is_some() {
-            return serde_json::from_slice(bytes).map(Self::Index).map_err(malformed);
+            return serde_json::from_value(json).map(Self::Index).map_err(malformed);
         }
-        let manifest: Manifest = serde_json::from_slice(bytes).map_err(malformed)?;
+        let manifest: Manifest = serde_json::from_value(json).map_err(malformed)?;
         if manifest.layers.len() > MAX_LAYERS {
             return Err(ImageError::Malformed(format!(
                 "the image has {} layers, more than the {MAX_LAYERS} that overlayfs can mount",
@@ -128,7 +137,7 @@ pub struct ImageDocument {
 impl ImageDocument {
     pub fn parse(bytes: &[u8]) -> Result<Self, ImageError> {
         let malformed = |e| ImageError::Malformed(format!("malformed image configuration: {e}"));
-        let raw: RawImage = serde_json::from_slice(bytes).map_err(malformed)?;
+        let raw: RawImage = image_json::read(bytes).map_err(malformed)?;
         if raw.rootfs.diff_ids.len() > MAX_LAYERS {
             return Err(ImageError::Malformed(format!("the image has more than {MAX_LAYERS} layers")));
         }
@@ -137,31 +146,43 @@ impl ImageDocument {
             author: raw.author,
             platform: Platform { os: raw.os, architecture: raw.architecture, variant: raw.variant },
             layers: raw.rootfs.diff_ids,
-            config: raw.config.into_config()?,
+            config: raw.config.into_config(),
+        })
+    }
+
+    /// For an image of the catalog. Releases up to 0.6.0 skipped defaults whose key is in lower case, whatever their
+    /// type, and such an image must not keep the catalog from opening.
+    pub fn parse_stored(text: &str) -> Result<Self, ImageError> {
+        Self::parse(text.as_bytes()).or_else(|error| {
+            let Ok(mut json) = serde_json::from_str::<Value>(text) else { return Err(error) };
+            if let Some(Value::Object(defaults)) = json.get_mut("config") {
+                defaults.retain(|key, _| key.starts_with(char::is_uppercase));
+            }
+            Self::parse(json.to_string().as_bytes())
         })
     }
 }
 
 #[derive(Deserialize)]
 struct RawImage {
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default, deserialize_with = "informative")]
     created: String,
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default, deserialize_with = "informative")]
     author: String,
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default)]
     os: String,
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default)]
     architecture: String,
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default)]
     variant: String,
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default)]
     config: RawConfig,
     rootfs: RawRootfs,
 }
 
 #[derive(Deserialize)]
 struct RawRootfs {
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(default)]
     diff_ids: Vec<Digest>,
 }
 
@@ -169,29 +190,29 @@ struct RawRootfs {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RawConfig {
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     user: String,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "informative", skip_serializing_if = "BTreeMap::is_empty")]
     exposed_ports: BTreeMap<String, Empty>,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     env: Vec<String>,
     #[serde(deserialize_with = "words", skip_serializing_if = "Vec::is_empty")]
     entrypoint: Vec<String>,
     #[serde(deserialize_with = "words", skip_serializing_if = "Vec::is_empty")]
     cmd: Vec<String>,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     volumes: BTreeMap<String, Empty>,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     working_dir: String,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "informative", skip_serializing_if = "BTreeMap::is_empty")]
     labels: Labels,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     stop_signal: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     healthcheck: Option<RawHealthcheck>,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     shell: Vec<String>,
-    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     on_build: Vec<String>,
 }
 
@@ -199,23 +220,27 @@ pub struct RawConfig {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Empty {}
 
-/// Durations are nanoseconds.
+/// Durations are nanoseconds. A negative number stands for the default, like 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct RawHealthcheck {
-    #[serde(deserialize_with = "null_as_default")]
     test: Vec<String>,
+    #[serde(deserialize_with = "informative")]
     interval: u64,
+    #[serde(deserialize_with = "informative")]
     timeout: u64,
+    #[serde(deserialize_with = "informative")]
     start_period: u64,
+    #[serde(deserialize_with = "informative")]
     start_interval: u64,
+    #[serde(deserialize_with = "informative")]
     retries: u32,
 }
 
 impl RawConfig {
-    fn into_config(self) -> Result<ImageConfig, ImageError> {
-        let exposed = self.exposed_ports.keys().map(|port| parse_port(port)).collect::<Result<_, _>>()?;
-        Ok(ImageConfig {
+    fn into_config(self) -> ImageConfig {
+        let exposed = self.exposed_ports.keys().filter_map(|key| ports_of(key)).flatten().take(MAX_PORTS).collect();
+        ImageConfig {
             user: self.user,
             env: self.env,
             entrypoint: self.entrypoint,
@@ -235,7 +260,7 @@ impl RawConfig {
                 start_interval: Duration::from_nanos(h.start_interval),
                 retries: h.retries,
             }),
-        })
+        }
     }
 }
 
@@ -297,17 +322,17 @@ pub struct NewHistory<'a> {
     pub comment: &'a str,
 }
 
-/// Parses `80`, `80/tcp` or `53/udp`.
-fn parse_port(text: &str) -> Result<(Protocol, u16), ImageError> {
-    let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+/// The ports of `80`, `53/udp` or `33060-33061/tcp`. Builders also write keys that name none, such as `${PORT}/tcp`.
+fn ports_of(key: &str) -> Option<impl Iterator<Item = (Protocol, u16)> + use<>> {
+    let (numbers, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
     let protocol = match protocol.to_ascii_lowercase().as_str() {
         "tcp" | "" => Protocol::Tcp,
         "udp" => Protocol::Udp,
         "sctp" => Protocol::Sctp,
-        _ => return Err(ImageError::Malformed(format!("invalid proto: {text}"))),
+        _ => return None,
     };
-    let number = number.parse().map_err(|_| ImageError::Malformed(format!("invalid containerPort: {text}")))?;
-    Ok((protocol, number))
+    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    Some((first.parse::<u16>().ok()?..=last.parse().ok()?).map(move |number| (protocol, number)))
 }
 
 fn format_port((protocol, number): (Protocol, u16)) -> String {
@@ -319,8 +344,18 @@ fn format_port((protocol, number): (Protocol, u16)) -> String {
     format!("{number}/{protocol}")
 }
 
-fn null_as_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+/// A value of the wrong type counts as absent.
+fn informative<'de, D: Deserializer<'de>, T: Default + DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(deserializer)?).unwrap_or_default())
+}
+
+/// An entry that cannot be read, such as one with another kind of digest, does not hide the other platforms.
+fn readable_entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Descriptor>, D::Error> {
+    let entries: Vec<_> = Vec::<Value>::deserialize(deserializer)?.into_iter().map(serde_json::from_value).collect();
+    if entries.iter().any(Result::is_ok) {
+        return Ok(entries.into_iter().flatten().collect());
+    }
+    entries.into_iter().collect::<Result<_, _>>().map_err(serde::de::Error::custom)
 }
 
 /// A list of words, or a single word: old builders wrote `"Entrypoint": "sh"`.
@@ -331,10 +366,9 @@ fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::E
         Many(Vec<String>),
         One(String),
     }
-    Ok(match Option::deserialize(deserializer)? {
-        Some(Words::Many(words)) => words,
-        Some(Words::One(word)) => vec![word],
-        None => Vec::new(),
+    Ok(match Words::deserialize(deserializer)? {
+        Words::Many(words) => words,
+        Words::One(word) => vec![word],
     })
 }
 
@@ -354,6 +388,45 @@ mod tests {
         let image = ImageDocument::parse(text.as_bytes()).unwrap();
         assert_eq!(image.config, ImageConfig { entrypoint: vec!["sh".into()], ..ImageConfig::default() });
         assert_eq!(image.layers, [DIFF.parse().unwrap()]);
+    }
+
+    fn defaults(config: &str) -> ImageConfig {
+        ImageDocument::parse(format!(r#"{{"created":7,"config":{config},"rootfs":{{}}}}"#).as_bytes()).unwrap().config
+    }
+
+    #[test]
+    fn a_user_and_a_command_count_in_any_case() {
+        let config = defaults(r#"{"user":"1000","CMD":["id"]}"#);
+        assert_eq!((config.user, config.command), ("1000".into(), vec!["id".to_owned()]));
+        assert!(ImageDocument::parse(br#"{"config":{"user":1000},"rootfs":{}}"#).is_err(), "it must not run as root");
+    }
+
+    #[test]
+    fn an_image_that_an_earlier_release_has_stored_stays_readable() {
+        let stored = ImageDocument::parse_stored(r#"{"config":{"Cmd":["a"],"env":{"A":"b"}},"rootfs":{}}"#).unwrap();
+        assert_eq!(stored.config, ImageConfig { command: vec!["a".into()], ..ImageConfig::default() });
+    }
+
+    #[test]
+    fn ranges_of_ports_are_exposed_and_other_keys_are_skipped() {
+        let config = defaults(r#"{"ExposedPorts":{"33060-33061/tcp":{},"53/UDP":null,"${PORT}":{},"443/https":{}}}"#);
+        assert_eq!(config.exposed, [(Protocol::Tcp, 33060), (Protocol::Tcp, 33061), (Protocol::Udp, 53)]);
+    }
+
+    #[test]
+    fn a_negative_interval_is_the_default() {
+        let check = defaults(r#"{"Healthcheck":{"Test":["NONE"],"Interval":-1,"Retries":null}}"#).healthcheck;
+        assert_eq!(check, Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() }));
+    }
+
+    #[test]
+    fn an_unreadable_entry_hides_no_other_one() {
+        let odd = r#"{"digest":"sha512:00","size":1}"#;
+        let index =
+            |entries: &str| Document::parse(format!(r#"{{"SchemaVersion":2,"Manifests":[{entries}]}}"#).as_bytes());
+        let both = index(&format!(r#"{odd},{{"digest":"{DIFF}","size":1,"platform":{{"variant":null}}}}"#));
+        assert!(matches!(both, Ok(Document::Index(index)) if index.manifests.len() == 1));
+        assert!(index(odd).unwrap_err().to_string().contains("sha512"));
     }
 
     #[test]
@@ -378,8 +451,8 @@ mod tests {
             on_build: vec!["RUN make".into()],
         };
         let text = serde_json::to_vec(&RawConfig::from(&config)).unwrap();
-        let raw: RawConfig = serde_json::from_slice(&text).unwrap();
-        assert_eq!(raw.into_config().unwrap(), config);
+        let raw: RawConfig = image_json::read(&text).unwrap();
+        assert_eq!(raw.into_config(), config);
     }
 
     #[test]

@@ -135,6 +135,12 @@ impl Archive {
         self.0.append_data(&mut header, path, content).unwrap();
     }
 
+    pub fn directory(&mut self, path: &str, mode: u32) {
+        let mut header = Self::header(tar::EntryType::Directory, 0);
+        header.set_mode(mode);
+        self.0.append_data(&mut header, path, &[][..]).unwrap();
+    }
+
     pub fn symlink(&mut self, path: &str, target: &str) {
         let mut header = Self::header(tar::EntryType::Symlink, 0);
         self.0.append_link(&mut header, path, target).unwrap();

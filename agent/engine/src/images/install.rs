@@ -126,6 +126,8 @@ impl Images {
         let stored = Arc::new(StoredImage::new(record)?);
         let inner = self.0.clone();
         blocking(move || {
+            // Here a failure is the caller's, and the first container need not wait.
+            inner.layers.prepare_chain(stored.document.layers.iter().copied())?;
             inner.catalog.update(|state| {
                 for name in names {
                     state.set_name(name, stored.record.id, named_at);

@@ -3,18 +3,23 @@
 //! ```text
 //! layers/sha256/<hex>/fs       the layer's content in overlay form
 //! layers/sha256/<hex>/layer    `LayerMeta` as JSON
+//! layers/sha256/<hex>/unlisted the directories without an entry, if there are any: paths with NUL between them
+//! layers/sha256/<hex>/on-<id>  their attributes on the lower layers with this chain id: see `chain`
 //! layers/tmp/<random>/         being unpacked or deleted; emptied at open
 //! ```
 //! rename(2) publishes a layer after syncfs(2), so every layer under its final name is complete. The directory is
 //! closed to other users, because layers contain setuid programs.
 
+mod chain;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufReader, Read};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use skep_archive::unpack::{ArchiveError, LimitedReader, Limits, unpack_layer, unpack_plain};
+use skep_archive::unpack::{ArchiveError, Contents, LimitedReader, Limits, unpack_layer, unpack_plain};
 use skep_io::file::{self, Kind};
 use skep_proto::digest::Digest;
 use tempfile::TempDir;
@@ -24,6 +29,7 @@ use super::error::ImageError;
 
 /// Bytes read at once.
 const BUFFER: usize = 128 << 10;
+const UNLISTED: &str = "unlisted";
 
 #[derive(Debug, Clone)]
 pub struct LayerStore {
@@ -88,7 +94,7 @@ impl LayerStore {
                 return Ok((unpack_plain(source, content, limits)?, None));
             }
             let unpacked = unpack_layer(source, content, limits)?;
-            Ok((unpacked.size, Some(unpacked.diff_id)))
+            Ok((unpacked.contents, Some(unpacked.diff_id)))
         });
         let (staged, found) = staged?;
         if let Some(found) = found.filter(|found| *found != diff_id) {
@@ -107,11 +113,11 @@ impl LayerStore {
             .map(|(staged, _)| staged)
     }
 
-    /// Unpacks by `unpack`, which returns the bytes of the files, and the digest if it computes that.
+    /// Unpacks by `unpack`, which also returns the digest if it computes that.
     fn stage_with(
         &self,
         name: &str,
-        unpack: impl FnOnce(&Path) -> Result<(u64, Option<Digest>), ArchiveError>,
+        unpack: impl FnOnce(&Path) -> Result<(Contents, Option<Digest>), ArchiveError>,
     ) -> Result<(Staged, Option<Digest>), ImageError> {
         let work = work_directory(&self.tmp)?;
         let content = work.path().join("fs");
@@ -120,11 +126,11 @@ impl LayerStore {
         // read it.
         fs::set_permissions(&content, fs::Permissions::from_mode(0o755))
             .map_err(|e| ImageError::io("create directory", &content, e))?;
-        let (size, digest) = unpack(&content).map_err(|source| match source {
+        let (Contents { size, unlisted }, digest) = unpack(&content).map_err(|source| match source {
             ArchiveError::Io(source) => ImageError::io("unpack a layer into", &content, source),
             source => ImageError::Archive { context: format!("cannot unpack {name}"), source },
         })?;
-        Ok((Staged { meta: LayerMeta { size }, work }, digest))
+        Ok((Staged { meta: LayerMeta { size }, unlisted, work }, digest))
     }
 
     /// Gives an unpacked layer its final name, unless it is there already. Blocks; the caller holds the diffID's lock.
@@ -135,11 +141,17 @@ impl LayerStore {
         if let Some(meta) = self.meta(&diff_id) {
             return Ok(meta);
         }
-        let Staged { meta, work } = staged;
+        let Staged { meta, unlisted, work } = staged;
         let text = serde_json::to_vec(&meta).expect("a struct of numbers is JSON");
         let describe = |layer: &Path| {
-            let metadata = layer.join("layer");
-            file::replace(&metadata, &text, Kind::Durable).map_err(|e| ImageError::io("write", &metadata, e))
+            let write = |name: &str, bytes: &[u8]| {
+                let path = layer.join(name);
+                file::replace(&path, bytes, Kind::Durable).map_err(|e| ImageError::io("write", &path, e))
+            };
+            if !unlisted.is_empty() {
+                write(UNLISTED, &unlisted.iter().map(Vec::as_slice).collect::<Vec<_>>().join(&0))?;
+            }
+            write("layer", &text)
         };
         let path = self.layers.join(diff_id.hex());
         if self.path(&diff_id).exists() {
@@ -176,6 +188,7 @@ pub fn diff_id_of(folder: &Path) -> Option<Digest> {
 #[derive(Debug)]
 pub struct Staged {
     meta: LayerMeta,
+    unlisted: BTreeSet<Vec<u8>>,
     work: TempDir,
 }
 

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use skep_archive::Upload;
 use skep_archive::unpack::{ArchiveError, Decompressed, Kind, LimitedReader, TarStream, clean};
 use skep_proto::digest::Digest;
+use skep_proto::image_json;
 use skep_proto::reference::Reference;
 
 use super::Images;
@@ -171,7 +172,7 @@ impl Images {
             return listed.into_iter().map(|image| self.listed_image(files, image, &manifests, lease)).collect();
         }
         if let Some(text) = self.read_file(files, "index.json")? {
-            let index: Index = serde_json::from_slice(&text)
+            let index: Index = image_json::read(&text)
                 .map_err(|e| ImageError::Malformed(format!("malformed index.json in the archive: {e}")))?;
             return index.manifests.iter().map(|image| self.layout_image(files, image, platform, lease)).collect();
         }
@@ -188,7 +189,7 @@ impl Images {
     /// The manifests of an archive that is an OCI image layout, too. Unreadable ones are skipped: `manifest.json` leads.
     fn manifests(&self, files: &Files) -> Manifests {
         let read = |path: &str| self.read_file(files, path).ok().flatten();
-        let index = read("index.json").and_then(|text| serde_json::from_slice::<Index>(&text).ok());
+        let index = read("index.json").and_then(|text| image_json::read::<Index>(&text).ok());
         let mut found = Manifests::new();
         let mut level = index.map(|index| index.manifests).unwrap_or_default();
         for _ in 0..MAX_NESTING {

@@ -262,34 +262,6 @@ impl Images {
     ) -> Result<Vec<FoundRepository>, ImageError> {
         self.0.registries.search(term, limit, auth).await
     }
-
-    /// Digest, media type, size and platforms of an image in a registry.
-    ///
-    /// # Errors
-    /// As [`Images::pull`], and [`ImageError::NoManifest`] for built-in images, which no registry has.
-    pub async fn distribution(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<Distribution, ImageError> {
-        let reference: Reference = reference.parse()?;
-        if reference.is_builtin() {
-            return Err(ImageError::NoManifest(format!(
-                "{} is built into skep, no registry has it",
-                reference.familiar()
-            )));
-        }
-        self.0.registries.ask(&reference, auth, |session| async move { session.distribution().await }).await
-    }
-
-    /// The `VOLUME`s of an image in its registry, without a pull of its layers.
-    ///
-    /// # Errors
-    /// Those of the registry.
-    pub async fn declared_volumes(
-        &self,
-        reference: &str,
-        auth: Option<&RegistryAuth>,
-    ) -> Result<Vec<String>, ImageError> {
-        let ask = |session: registry::Session| async move { Ok(session.document().await?.config.volumes) };
-        self.0.registries.ask(&reference.parse()?, auth, ask).await
-    }
 }
 
 /// Reads a name that an image is to get.

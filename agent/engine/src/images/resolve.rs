@@ -142,7 +142,7 @@ impl Images {
         }
         Some(ImageRef {
             id: stored.record.id.to_string(),
-            layers: stored.document.layers.iter().map(|layer| self.0.layers.path(layer)).collect(),
+            layers: self.0.layers.lower_directories(stored.document.layers.iter().copied()),
             config: stored.document.config.clone(),
             lease: Arc::new(lease),
         })

@@ -111,7 +111,10 @@ impl Images {
         let label = stored.document.config.labels.get(LABEL);
         let is_own = label.is_some_and(|label| label.trim_prefix(FORMAT_2) == repository);
         let image = if is_own { self.lease_of(stored) } else { None };
-        image.map(SentImage).ok_or_else(|| ImageError::NotFound(reference.to_owned()))
+        let mut image = image.ok_or_else(|| ImageError::NotFound(reference.to_owned()))?;
+        // They are read by their position, and never mounted together.
+        image.layers = stored.document.layers.iter().map(|layer| self.0.layers.path(layer)).collect();
+        Ok(SentImage(image))
     }
 
     /// # Errors

@@ -35,7 +35,7 @@ struct HistoryEntry {
 
 /// An unreadable configuration gives an empty document.
 pub fn read(document: &ImageDocument) -> Document {
-    serde_json::from_str(&document.json).unwrap_or_default()
+    skep_proto::image_json::read(document.json.as_bytes()).unwrap_or_default()
 }
 
 impl Document {

@@ -24,7 +24,7 @@ struct RootFs {
 
 impl Lineage {
     async fn of(engine: &Arc<dyn Engine>, image: &str) -> Option<Self> {
-        serde_json::from_str(&engine.image_document(image).await.ok()?.json).ok()
+        skep_proto::image_json::read(engine.image_document(image).await.ok()?.json.as_bytes()).ok()
     }
 
     /// Whether this image has all layers and steps of `ancestor`, and more. Steps that add no layer are only in the

@@ -1,5 +1,6 @@
 //! Unpacks a layer into a directory in overlay form.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -14,12 +15,19 @@ use super::{
 /// Other names with this prefix are AUFS metadata, which Docker skips, too.
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unpacked {
     /// Digest of the whole uncompressed stream.
     pub diff_id: Digest,
-    /// Bytes of its regular files.
+    pub contents: Contents,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Contents {
+    /// Bytes of the regular files.
     pub size: u64,
+    /// The paths of directories that have no entry of their own: see [`inherit_parents`](super::inherit_parents).
+    pub unlisted: BTreeSet<Vec<u8>>,
 }
 
 /// Unpacks the layer in `source`, compressed or not, into the existing empty directory `root`.
@@ -28,15 +36,15 @@ pub struct Unpacked {
 /// [`ArchiveError`]; the directory then contains the entries before the error.
 pub fn unpack_layer(source: impl Read, root: &Path, limits: &Limits) -> Result<Unpacked, ArchiveError> {
     let mut content = DigestReader::new(LimitedReader::new(Decompressed::new(source)?, limits.bytes));
-    let size = unpack_plain(&mut content, root, limits)?;
-    Ok(Unpacked { diff_id: content.finish().0, size })
+    let contents = unpack_plain(&mut content, root, limits)?;
+    Ok(Unpacked { diff_id: content.finish().0, contents })
 }
 
-/// The same for an archive that is not compressed, without its digest. Returns the bytes of its regular files.
+/// The same for an archive that is not compressed, without its digest.
 ///
 /// # Errors
 /// As [`unpack_layer`].
-pub fn unpack_plain(source: impl Read, root: &Path, limits: &Limits) -> Result<u64, ArchiveError> {
+pub fn unpack_plain(source: impl Read, root: &Path, limits: &Limits) -> Result<Contents, ArchiveError> {
     let mut archive = TarStream::new(source);
     let mut tree = Tree::open(root)?;
     let mut entries = 0;
@@ -50,7 +58,7 @@ pub fn unpack_plain(source: impl Read, root: &Path, limits: &Limits) -> Result<u
     }
     tree.finish()?;
     io::copy(&mut archive.into_source(), &mut io::sink())?;
-    Ok(size)
+    Ok(Contents { size, unlisted: tree.into_unlisted() })
 }
 
 /// Creates one entry; returns the number of bytes that it adds to the layer's size.
@@ -72,6 +80,9 @@ fn apply<R: Read>(entry: &Entry, archive: &mut TarStream<R>, tree: &mut Tree) ->
         return Ok(0);
     }
     create(&path, &hard_link(entry)?, entry, archive, tree)?;
+    if entry.kind == Kind::HardLink {
+        tree.set_linked_metadata(&path, entry)?;
+    }
     Ok(entry.size)
 }
 

@@ -13,6 +13,8 @@ mod extract;
 #[cfg(target_os = "linux")]
 mod layer;
 mod own;
+#[cfg(target_os = "linux")]
+mod parents;
 mod sparse;
 mod tarstream;
 #[cfg(target_os = "linux")]
@@ -28,8 +30,10 @@ pub use exercise::exercise_tar;
 #[cfg(target_os = "linux")]
 pub use extract::extract;
 #[cfg(target_os = "linux")]
-pub use layer::{Unpacked, unpack_layer, unpack_plain};
+pub use layer::{Contents, Unpacked, unpack_layer, unpack_plain};
 pub use own::extract_own;
+#[cfg(target_os = "linux")]
+pub use parents::inherit_parents;
 pub use sparse::Piece;
 pub use tarstream::{Entry, Kind, TarStream};
 

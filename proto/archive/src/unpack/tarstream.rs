@@ -57,7 +57,7 @@ pub struct Entry {
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Extension records for the next entry, or for all following ones.
+/// Extension records for the next entry.
 #[derive(Debug, Clone, Default)]
 struct Extensions {
     path: Option<Vec<u8>>,
@@ -80,13 +80,12 @@ pub struct TarStream<R> {
     padding: u64,
     /// Offset in the stream.
     position: u64,
-    global: Extensions,
 }
 
 impl<R: Read> TarStream<R> {
     /// `source` should be buffered.
     pub fn new(source: R) -> Self {
-        Self { source, content: 0, padding: 0, position: 0, global: Extensions::default() }
+        Self { source, content: 0, padding: 0, position: 0 }
     }
 
     /// The next entry; `None` at the end of the archive. Skips unread content of the previous one.
@@ -96,9 +95,14 @@ impl<R: Read> TarStream<R> {
     pub fn next_entry(&mut self) -> Result<Option<Entry>, ArchiveError> {
         let mut local = Extensions::default();
         loop {
-            self.skip(self.content + self.padding)?;
+            self.skip(self.content)?;
             self.content = 0;
-            self.padding = 0;
+            let padding = std::mem::take(&mut self.padding);
+            match self.skip(padding) {
+                // Go's reader accepts an archive that ends with its last file's content, and umoci has written such.
+                Err(ArchiveError::Truncated) => return Ok(None),
+                skipped => skipped?,
+            }
             let Some(header) = self.header()? else { return Ok(None) };
             let size = header.entry_size().map_err(|e| self.broken(&e))?;
             match header.entry_type() {
@@ -108,14 +112,8 @@ impl<R: Read> TarStream<R> {
                     let records = self.extension(size)?;
                     self.read_pax(&records, &mut local)?;
                 }
-                EntryType::XGlobalHeader => {
-                    let records = self.extension(size)?;
-                    let mut global = std::mem::take(&mut self.global);
-                    // Otherwise the attributes of successive global records would accumulate.
-                    global.xattrs.clear();
-                    self.read_pax(&records, &mut global)?;
-                    self.global = global;
-                }
+                // Go's reader applies these records to no entry.
+                EntryType::XGlobalHeader => drop(self.extension(size)?),
                 kind => return self.entry(&header, kind, size, local).map(Some),
             }
         }
@@ -128,16 +126,12 @@ impl<R: Read> TarStream<R> {
 
     fn entry(&mut self, header: &Header, kind: EntryType, size: u64, local: Extensions) -> Result<Entry, ArchiveError> {
         let broken = |e: io::Error| self.broken(&e);
-        let global = &self.global;
-        let mut size = local.size.or(global.size).unwrap_or(size);
+        let mut size = local.size.unwrap_or(size);
         let sparse_name = local.sparse.as_ref().and_then(|sparse| sparse.name.clone());
-        let path = sparse_name.or(local.path).or_else(|| global.path.clone());
+        let path = sparse_name.or(local.path);
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
-        let link = local
-            .link
-            .or_else(|| global.link.clone())
-            .or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned))
-            .unwrap_or_default();
+        let link =
+            local.link.or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned)).unwrap_or_default();
         if path.len() > MAX_PATH || link.len() > MAX_PATH {
             return Err(ArchiveError::PathTooLong { limit: MAX_PATH });
         }
@@ -151,13 +145,11 @@ impl<R: Read> TarStream<R> {
         let id = |range, value| -> Result<u32, ArchiveError> {
             u32::try_from(field(range, value)?).map_err(|_| self.broken(&"an owner's id exceeds 32 bits"))
         };
-        let mut xattrs = local.xattrs;
-        xattrs.extend(global.xattrs.iter().cloned());
         let mut entry = Entry {
             mode: u32::try_from(field(MODE, header.mode().map(u64::from))?).unwrap_or_default() & 0o7777,
-            uid: local.uid.or(global.uid).map_or_else(|| id(UID, header.uid()), Ok)?,
-            gid: local.gid.or(global.gid).map_or_else(|| id(GID, header.gid()), Ok)?,
-            mtime: match local.mtime.or(global.mtime) {
+            uid: local.uid.map_or_else(|| id(UID, header.uid()), Ok)?,
+            gid: local.gid.map_or_else(|| id(GID, header.gid()), Ok)?,
+            mtime: match local.mtime {
                 Some(time) => time,
                 // A time before 1970 is a negative number in base 256, which the `tar` crate returns as a huge one.
                 None => (i64::from_ne_bytes(field(MTIME, header.mtime())?.to_ne_bytes()), 0),
@@ -170,7 +162,7 @@ impl<R: Read> TarStream<R> {
             size: 0,
             path,
             link,
-            xattrs,
+            xattrs: local.xattrs,
         };
         entry.kind = match kind {
             EntryType::Regular if local.sparse.is_some() => {
@@ -225,9 +217,7 @@ impl<R: Read> TarStream<R> {
             }
             return Ok(None);
         }
-        let bytes = header.as_bytes();
-        let sum: u32 = bytes[..148].iter().chain(&bytes[156..]).map(|b| u32::from(*b)).sum::<u32>() + 8 * 32;
-        if header.cksum().ok() != Some(sum) {
+        if !has_right_checksum(&header) {
             return Err(self.broken(&"wrong checksum, this is not a tar archive, or it is damaged"));
         }
         Ok(Some(header))
@@ -378,6 +368,15 @@ impl<R: Read> Read for TarStream<R> {
         self.position += n as u64;
         Ok(n)
     }
+}
+
+/// POSIX sums the bytes as unsigned ones. Some old programs took them for signed ones, which Go's reader accepts too.
+fn has_right_checksum(header: &Header) -> bool {
+    let bytes = header.as_bytes();
+    let summed = || bytes[..148].iter().chain(&[b' '; 8]).chain(&bytes[156..]);
+    let Ok(stated) = header.cksum().map(i64::from) else { return false };
+    stated == summed().map(|byte| i64::from(*byte)).sum::<i64>()
+        || stated == summed().map(|byte| i64::from(byte.cast_signed())).sum::<i64>()
 }
 
 fn padding_of(size: u64) -> u64 {

@@ -85,13 +85,19 @@ fn files_directories_and_links_are_created_with_mode_and_time() {
     let layer = Layer::new()
         .directory("bin/", 0o755)
         .raw(Layer::header(EntryType::Regular, 2, 0o4755), "bin/su", "", b"su")
-        .hard_link("bin/su2", "/bin/su")
+        .raw(Layer::header(EntryType::Link, 0, 0o4755), "bin/su2", "/bin/su", b"")
         .symlink("bin/sh", "/bin/su")
         .file("etc/deep/er/file", b"made without its parents")
         .bytes();
     let (dir, unpacked) = unpack(&layer);
     let unpacked = unpacked.unwrap();
-    assert_eq!(unpacked, Unpacked { diff_id: Digest::of(&layer), size: 26 });
+    assert_eq!(
+        unpacked,
+        Unpacked {
+            diff_id: Digest::of(&layer),
+            contents: Contents { size: 26, unlisted: ["etc", "etc/deep", "etc/deep/er"].map(Vec::from).into() }
+        }
+    );
     let stat = |path: &str| fs::symlink_metadata(root(&dir).join(path)).unwrap();
     assert_eq!(stat("bin/su").permissions().mode() & 0o7777, 0o4755);
     assert_eq!(stat("bin/su").ino(), stat("bin/su2").ino());
@@ -256,7 +262,7 @@ fn sparse_files_keep_their_holes() {
         gnu.sparse[1].set_length(400);
     }
     let (dir, unpacked) = unpack(&Layer::new().raw(header, "sparse", "", &[7; 1000]).bytes());
-    assert_eq!(unpacked.unwrap().size, 1 << 20);
+    assert_eq!(unpacked.unwrap().contents.size, 1 << 20);
     let content = fs::read(root(&dir).join("sparse")).unwrap();
     assert_eq!(content.len(), 1 << 20);
     assert_eq!(content.iter().filter(|b| **b == 7).count(), 1000);
@@ -287,7 +293,7 @@ fn sparse_files_in_pax_archives_are_read_in_every_version_of_the_format() {
         (before, made_up, [map, content].concat()),
     ] {
         let (dir, unpacked) = unpack(&Layer::new().pax(records).file(name, &content).file("next", b"x").bytes());
-        assert_eq!(unpacked.unwrap().size, 9001, "{records:?}");
+        assert_eq!(unpacked.unwrap().contents.size, 9001, "{records:?}");
         let content = fs::read(root(&dir).join("sparse")).unwrap();
         assert_eq!((content.len(), &content[9..16], &content[7999..8004]), (9000, &b"\0abcde\0"[..], &b"\0fgh\0"[..]));
         assert_eq!(fs::read(root(&dir).join("next")).unwrap(), b"x");
@@ -318,6 +324,70 @@ fn more_entries_than_the_limit_are_refused() {
 }
 
 #[test]
+fn a_layer_may_end_with_the_content_of_its_last_file() {
+    let whole = Layer::new().file("a", b"abc").bytes();
+    for end in [515, 600, 1024] {
+        let (dir, unpacked) = unpack(&whole[..end]);
+        assert_eq!(unpacked.unwrap().diff_id, Digest::of(&whole[..end]));
+        assert_eq!(fs::read(root(&dir).join("a")).unwrap(), b"abc");
+    }
+    assert!(matches!(unpack(&whole[..514]).1, Err(ArchiveError::Truncated)));
+}
+
+#[test]
+fn a_checksum_of_signed_bytes_is_accepted() {
+    let mut bytes = Layer::new().file("é", b"x").bytes();
+    let unsigned = Header::from_byte_slice(&bytes[..512]).cksum().unwrap();
+    // The name has two bytes above 127.
+    bytes[148..156].copy_from_slice(format!("{:06o}\0 ", unsigned - 2 * 256).as_bytes());
+    let (dir, unpacked) = unpack(&bytes);
+    unpacked.unwrap();
+    assert!(root(&dir).join("é").is_file());
+}
+
+#[test]
+fn global_records_change_no_entry() {
+    let record = b"11 mtime=7\n";
+    let header = Layer::header(EntryType::XGlobalHeader, record.len() as u64, 0o644);
+    let (dir, unpacked) = unpack(&Layer::new().raw(header, "global", "", record).file("a", b"").bytes());
+    unpacked.unwrap();
+    assert_eq!(fs::metadata(root(&dir).join("a")).unwrap().mtime(), 1_000_000);
+}
+
+#[test]
+fn a_hard_link_gives_its_mode_to_the_file() {
+    let link = Layer::header(EntryType::Link, 0, 0o750);
+    let (dir, unpacked) = unpack(&Layer::new().file("a", b"a").raw(link, "b", "a", b"").bytes());
+    unpacked.unwrap();
+    assert_eq!(fs::metadata(root(&dir).join("a")).unwrap().mode() & 0o7777, 0o750);
+}
+
+#[test]
+fn the_target_of_a_link_among_the_parents_is_created() {
+    let layer = Layer::new().symlink("a/lib", "../usr/lib").file("a/lib/x", b"x");
+    let (dir, unpacked) = unpack(&layer.bytes());
+    assert_eq!(unpacked.unwrap().contents.unlisted, ["a", "usr", "usr/lib"].map(Vec::from).into());
+    assert_eq!(fs::read(root(&dir).join("usr/lib/x")).unwrap(), b"x");
+    let endless = Layer::new().symlink("a", "missing/../a").file("a/x", b"x");
+    assert!(matches!(unpack(&endless.bytes()).1, Err(ArchiveError::Entry { .. })));
+}
+
+#[test]
+fn unlisted_parents_inherit_from_the_nearest_lower_layer() {
+    let lowest = Layer::new().directory("tmp", 0o1777).directory("home", 0o755).directory("home/app", 0o700);
+    let (lowest, _) = unpack(&lowest.directory("lib", 0o700).directory("late", 0o700).bytes());
+    let (middle, _) = unpack(&Layer::new().directory("home/app", 0o750).symlink("lib", "tmp").bytes());
+    let upper = Layer::new().file("tmp/x", b"").directory("home", 0o711).file("home/app/new/x", b"");
+    let (upper, unpacked) = unpack(&upper.file("lib/x", b"").file("late/x", b"").directory("late", 0o755).bytes());
+    let target = tempfile::tempdir().unwrap();
+    let unlisted = unpacked.unwrap().contents.unlisted;
+    inherit_parents(&root(&upper), &unlisted, &[root(&lowest), root(&middle)], target.path()).unwrap();
+    let mode = |path: &str| Some(fs::metadata(target.path().join(path)).ok()?.mode() & 0o7777);
+    assert_eq!(["tmp", "home", "home/app"].map(mode), [Some(0o1777), Some(0o711), Some(0o750)]);
+    assert_eq!(["home/app/new", "lib", "late"].map(mode), [None; 3]);
+}
+
+#[test]
 fn truncated_archives_and_other_files_are_distinguished() {
     let whole = Layer::new().file("a", &[1; 5000]).bytes();
     assert!(matches!(unpack(&whole[..3000]).1, Err(ArchiveError::Truncated)));
@@ -327,7 +397,7 @@ fn truncated_archives_and_other_files_are_distinguished() {
         unpack(b"\x1f\x8b garbage that is not gzip").1,
         Err(ArchiveError::Truncated | ArchiveError::Io(_))
     ));
-    assert_eq!(unpack(b"").1.unwrap().size, 0, "an empty stream is an empty layer");
+    assert_eq!(unpack(b"").1.unwrap().contents.size, 0, "an empty stream is an empty layer");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! openat2(2) opens parents with `RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS`, so that no symbolic link of the archive
 //! leads outside. The latest ones stay open, because most entries have the same parent as the previous one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
@@ -15,7 +15,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::tarstream::{Entry, Kind, TarStream};
-use super::{ArchiveError, Piece, shown};
+use super::{ArchiveError, Piece, clean, shown};
 use crate::remove::remove_tree_at;
 use crate::write_behind;
 
@@ -25,6 +25,8 @@ const MAX_OPEN: usize = 64;
 const COPY_BUFFER: usize = 128 * 1024;
 /// Limit on stored directory paths, in bytes. 128 MiB are enough for 2 million directories of usual depth.
 const MAX_PATH_BYTES: usize = 128 << 20;
+/// Limit on the links that are followed for one path, as in Linux.
+const MAX_LINKS: usize = 40;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::RDONLY).union(OFlags::CLOEXEC);
 const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 
@@ -34,6 +36,10 @@ pub struct Tree {
     /// Directories with their modification times, which are set at the end, because every new entry in a directory
     /// changes its time.
     times: Vec<(Vec<u8>, (i64, u32))>,
+    /// Directories that were created as parents, and have had no entry since.
+    unlisted: BTreeSet<Vec<u8>>,
+    /// Whether a missing target of a link among the parents is created. Docker does that only in layers.
+    creates_targets: bool,
     path_bytes: usize,
     buffer: Vec<u8>,
 }
@@ -41,9 +47,10 @@ pub struct Tree {
 type Components<'a> = [&'a [u8]];
 
 impl Tree {
-    /// Opens the existing directory `root`.
+    /// Opens the existing directory `root` of a layer.
     pub fn open(root: &Path) -> Result<Self, ArchiveError> {
-        Ok(Self::new(fs::open(root, DIRECTORY, Mode::empty()).map_err(io::Error::from)?))
+        let root = fs::open(root, DIRECTORY, Mode::empty()).map_err(io::Error::from)?;
+        Ok(Self { creates_targets: true, ..Self::new(root) })
     }
 
     /// Continues below an open directory.
@@ -52,6 +59,8 @@ impl Tree {
             root: Rc::new(root),
             open: HashMap::new(),
             times: Vec::new(),
+            unlisted: BTreeSet::new(),
+            creates_targets: false,
             path_bytes: 0,
             buffer: vec![0; COPY_BUFFER],
         }
@@ -70,6 +79,10 @@ impl Tree {
         self.set_times()?;
         fs::syncfs(&*self.root).map_err(io::Error::from)?;
         Ok(())
+    }
+
+    pub fn into_unlisted(self) -> BTreeSet<Vec<u8>> {
+        self.unlisted
     }
 
     /// Sets the directories' times.
@@ -142,11 +155,17 @@ impl Tree {
             set_xattr(fs::fsetxattr(&*fd, name, value, XattrFlags::empty()), entry)?;
         }
         let joined = path.join(&b'/');
-        self.path_bytes += joined.len() + size_of::<(Vec<u8>, (i64, u32))>();
-        if self.path_bytes > MAX_PATH_BYTES {
-            return Err(ArchiveError::TooManyEntries { limit: self.times.len() as u64 });
-        }
+        self.count_path(&joined)?;
+        self.unlisted.remove(&joined);
         self.times.push((joined, entry.mtime));
+        Ok(())
+    }
+
+    fn count_path(&mut self, path: &[u8]) -> Result<(), ArchiveError> {
+        self.path_bytes += path.len() + size_of::<(Vec<u8>, (i64, u32))>();
+        if self.path_bytes > MAX_PATH_BYTES {
+            return Err(ArchiveError::TooManyEntries { limit: (self.times.len() + self.unlisted.len()) as u64 });
+        }
         Ok(())
     }
 
@@ -204,6 +223,19 @@ impl Tree {
             }
             result => result,
         }
+    }
+
+    /// Gives a regular file the owner and mode of a hard link's entry, as Docker does. Only for a tree that no
+    /// container can change meanwhile.
+    pub fn set_linked_metadata(&mut self, path: &Components<'_>, entry: &Entry) -> Result<(), ArchiveError> {
+        let (name, parent) = self.split_parent(path, &entry.path)?;
+        let stat = fs::statat(&*parent, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|e| failed(&entry.path, e))?;
+        let is_same = stat.st_mode & 0o7777 == entry.mode && stat.st_uid == entry.uid && stat.st_gid == entry.gid;
+        if is_same || FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+            return Ok(());
+        }
+        let file = fs::openat(&*parent, name, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
+        set_file_metadata(&file.map_err(|e| failed(&entry.path, e))?, entry)
     }
 
     /// Creates a whiteout, which hides `name` of the lower layers.
@@ -301,21 +333,38 @@ impl Tree {
 
     /// Opens the directory at `path`, creating missing ones with mode 0755.
     fn parent(&mut self, path: &Components<'_>) -> Result<Rc<OwnedFd>, ArchiveError> {
+        let mut links = 0;
+        self.parent_through(path, &mut links)
+    }
+
+    /// `links` counts the dangling symbolic links on the way, whose targets are created, too.
+    fn parent_through(&mut self, path: &Components<'_>, links: &mut usize) -> Result<Rc<OwnedFd>, ArchiveError> {
         match self.open_dir(path) {
             Ok(fd) => Ok(fd),
             Err(Errno::NOENT) => {
                 let (name, above) = path.split_last().expect("the root exists");
-                let above = self.parent(above)?;
-                match fs::mkdirat(&*above, *name, Mode::from_raw_mode(0o755)) {
-                    // Fails for a dangling symbolic link, whose target is not created.
-                    Ok(()) => self.open_dir(path).map_err(|e| failed(&path.join(&b'/'), e)),
-                    Err(e) => Err(failed(&path.join(&b'/'), e)),
+                let parent = self.parent_through(above, links)?;
+                let joined = path.join(&b'/');
+                match fs::readlinkat(&*parent, *name, Vec::new()) {
+                    Ok(_) if *links >= MAX_LINKS => return Err(failed(&joined, Errno::LOOP)),
+                    Ok(target) if self.creates_targets => {
+                        *links += 1;
+                        let start = if target.as_bytes().starts_with(b"/") { &[] } else { above };
+                        let target = [start, &[target.as_bytes()]].concat().join(&b'/');
+                        self.parent_through(&clean(&target)?, links)?;
+                    }
+                    Ok(_) | Err(_) => {
+                        fs::mkdirat(&*parent, *name, Mode::from_raw_mode(0o755)).map_err(|e| failed(&joined, e))?;
+                        self.count_path(&joined)?;
+                        self.unlisted.insert(joined.clone());
+                    }
                 }
+                self.open_dir(path).map_err(|e| failed(&joined, e))
             }
             // A whiteout may have the name, if the archive has no entry for the directory itself.
             Err(Errno::NOTDIR) if !path.is_empty() => {
                 let (name, above) = path.split_last().expect("the path is not empty");
-                let above = self.parent(above)?;
+                let above = self.parent_through(above, links)?;
                 if !is_whiteout(&above, name) {
                     return Err(failed(&path.join(&b'/'), Errno::NOTDIR));
                 }

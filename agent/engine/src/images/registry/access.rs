@@ -1,16 +1,23 @@
 //! Requests to a registry, with a client's credentials (distribution, "Token Authentication Specification").
+//!
+//! The credentials only answer challenges of the registry's own origin. An origin that a request is redirected to gets
+//! an anonymous token from its own token server, or nothing.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use reqwest::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
-use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use parking_lot::Mutex;
+use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::{Client, Request, RequestBuilder, Response, StatusCode, Url};
 use skep_io::task::boxed;
-use tokio::sync::Mutex;
+use url::Origin;
 
 use super::super::error::ImageError;
-use super::auth::{Caller, Challenge, Credentials, access_token, challenge, parse_challenge};
+use super::auth::{Caller, Credentials, access_token, ask_root};
+use super::challenge::{Bearer, Challenge};
 use super::fetch::{DOCUMENT_ATTEMPTS, retrying};
 use super::http::{Http, MAX_ANSWER, build, read_answer};
+use super::redirect::{follow, is_same_party};
 use super::{READ_TIMEOUT, Registries, errors};
 
 /// Access to some repositories of one registry.
@@ -23,8 +30,8 @@ pub struct Access {
     /// Such as `repository:team/app:pull,push`.
     scopes: Vec<String>,
     purpose: Purpose,
-    /// `None` for a registry that requires nothing. A token may expire at any time, and is then replaced.
-    authorization: Mutex<Option<HeaderValue>>,
+    /// Of the origins that have asked for one. A token may expire at any time, and is then replaced.
+    authorizations: Mutex<HashMap<Origin, HeaderValue>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,14 +70,23 @@ impl Access {
             credentials,
             scopes,
             purpose,
-            authorization: Mutex::default(),
+            authorizations: Mutex::default(),
         }
     }
 
     pub async fn log_in(&self) -> Result<(), ImageError> {
         retrying(DOCUMENT_ATTEMPTS, || async {
-            let required = challenge(&self.http, &self.base, self.purpose).await?;
-            *self.authorization.lock().await = self.authorize(required).await?;
+            let root = ask_root(&self.http, &self.base, self.purpose).await?;
+            // Another origin may call the repository otherwise, so its challenge for the repository is awaited.
+            if let Some(mut required) = root.challenge
+                && is_same_party(&self.base, &root.url)
+            {
+                // Some registries name a sample repository here.
+                if let Challenge::Bearer(bearer) = &mut required {
+                    bearer.scopes.clear();
+                }
+                self.authorize(&root.url, required).await?;
+            }
             Ok(())
         })
         .await
@@ -85,76 +101,78 @@ impl Access {
         self.base.join(path).expect("names of repositories and digests are valid in a URL")
     }
 
-    /// Sends a short request. If the registry asks for it, logs in again and repeats the request.
-    pub async fn send(
-        &self,
-        request: impl Fn(&Client) -> RequestBuilder + Send + Sync,
-    ) -> Result<Response, ImageError> {
-        self.send_within(READ_TIMEOUT, request).await
+    /// Sends a short request.
+    pub async fn send(&self, request: impl FnOnce(&Client) -> RequestBuilder + Send) -> Result<Response, ImageError> {
+        self.send_within(request(self.client()), Some(READ_TIMEOUT)).await
     }
 
-    /// As [`Self::send`], for a request that takes the registry longer.
+    /// Sends a request, follows its redirects, and answers the challenges on the way. `timeout` limits the time until
+    /// each answer begins. A request with a streamed body is not repeated, but the next one has a new token.
+    ///
+    /// # Errors
+    /// [`ImageError::Refused`] if the registry says that the token's rights do not suffice.
+    #[boxed]
     pub async fn send_within(
         &self,
-        timeout: Duration,
-        request: impl Fn(&Client) -> RequestBuilder + Send + Sync,
+        request: RequestBuilder,
+        timeout: Option<Duration>,
     ) -> Result<Response, ImageError> {
-        let answer = self.send_once(request(self.client()), Some(timeout)).await?;
-        // A host that the request was redirected to must not name the server that gets the credentials.
-        if answer.status() != StatusCode::UNAUTHORIZED || answer.url().origin() != self.base.origin() {
-            return Ok(answer);
-        }
-        self.log_in_again(&answer).await?;
-        self.send_once(request(self.client()), Some(timeout)).await
-    }
-
-    /// Sends a request whose body cannot be repeated.
-    #[boxed]
-    pub async fn send_once(&self, request: RequestBuilder, timeout: Option<Duration>) -> Result<Response, ImageError> {
-        let mut request = build(request)?;
-        let url = request.url().clone();
-        // A registry may name another host for uploads, with a pre-signed URL: send it no token.
-        if let Some(header) = &*self.authorization.lock().await
-            && url.origin() == self.base.origin()
-        {
-            request.headers_mut().insert(AUTHORIZATION, header.clone());
-        }
-        self.http.execute(request, timeout).await
+        follow(build(request)?, |request| self.send_to_origin(request, timeout)).await
     }
 
     pub fn client(&self) -> &Client {
         &self.http.client
     }
 
-    /// Gets a new token after the answer 401.
-    ///
-    /// # Errors
-    /// [`ImageError::Refused`] if the registry says that the token's rights do not suffice.
-    pub async fn log_in_again(&self, answer: &Response) -> Result<(), ImageError> {
-        let headers = answer.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-        let headers: Vec<&str> = headers.collect();
-        if headers.iter().any(|header| header.contains("insufficient_scope"))
-            && self.authorization.lock().await.is_some()
-        {
-            return Err(ImageError::Refused(errors::DENIED.into()));
+    async fn send_to_origin(&self, request: Request, timeout: Option<Duration>) -> Result<Response, ImageError> {
+        let url = request.url().clone();
+        let result = self.send_and_log_in(request, timeout).await;
+        let is_refused = match &result {
+            Ok(answer) => answer.status() == StatusCode::UNAUTHORIZED,
+            Err(error) => matches!(error, ImageError::Unauthorized(_) | ImageError::Refused(_)),
+        };
+        if is_refused && !self.is_anonymous() && !is_same_party(&self.base, &url) {
+            return Err(errors::login_elsewhere(&self.registry, &url));
         }
-        let required = headers.into_iter().find_map(parse_challenge).unwrap_or(Challenge::Nothing);
-        let header = self.authorize(required).await?;
-        *self.authorization.lock().await = header;
-        Ok(())
+        result
     }
 
+    async fn send_and_log_in(&self, request: Request, timeout: Option<Duration>) -> Result<Response, ImageError> {
+        let copy = request.try_clone();
+        let answer = self.execute(request, timeout).await?;
+        let Some(required) = challenge_of(&answer) else { return Ok(answer) };
+        self.authorize(answer.url(), required).await?;
+        let Some(copy) = copy else { return Ok(answer) };
+        let answer = self.execute(copy, timeout).await?;
+        match challenge_of(&answer) {
+            Some(Challenge::Bearer(Bearer { lacks_rights: true, .. })) => {
+                Err(ImageError::Refused(errors::DENIED.into()))
+            }
+            Some(_) | None => Ok(answer),
+        }
+    }
+
+    async fn execute(&self, mut request: Request, timeout: Option<Duration>) -> Result<Response, ImageError> {
+        let header = self.authorizations.lock().get(&request.url().origin()).cloned();
+        if let Some(header) = header {
+            request.headers_mut().insert(AUTHORIZATION, header);
+        }
+        self.http.execute(request, timeout).await
+    }
+
+    /// Answers a challenge of the origin of `url`, for the requests that follow.
     #[boxed]
-    async fn authorize(&self, required: Challenge) -> Result<Option<HeaderValue>, ImageError> {
-        let text = match (required, &self.credentials) {
-            (Challenge::Nothing, _) => return Ok(None),
+    async fn authorize(&self, url: &Url, required: Challenge) -> Result<(), ImageError> {
+        let is_own = is_same_party(&self.base, url);
+        let credentials = if is_own { &self.credentials } else { &Credentials::Anonymous };
+        let text = match (required, credentials) {
             (Challenge::Basic, Credentials::Basic(username, password)) => {
                 use base64::Engine;
                 let pair = base64::prelude::BASE64_STANDARD.encode(format!("{username}:{password}"));
                 format!("Basic {pair}")
             }
             (Challenge::Basic, Credentials::Bearer(token)) => format!("Bearer {token}"),
-            (Challenge::Basic, Credentials::Anonymous) if self.purpose == Purpose::Pull => return Ok(None),
+            (Challenge::Basic, Credentials::Anonymous) if self.purpose == Purpose::Pull => return Ok(()),
             // Docker's text (distribution, `registry/client/auth/session.go`).
             (Challenge::Basic, Credentials::Anonymous) => {
                 return Err(ImageError::Unauthorized("no basic auth credentials".into()));
@@ -165,15 +183,19 @@ impl Access {
                     self.registry
                 )));
             }
-            (Challenge::Bearer { realm, service }, credentials) => {
-                let token = access_token(&self.http, &realm, &service, &self.scopes, credentials).await?;
-                format!("Bearer {token}")
+            (Challenge::Bearer(mut bearer), credentials) => {
+                if is_own || bearer.scopes.is_empty() {
+                    bearer.scopes.retain(|scope| !self.scopes.contains(scope));
+                    bearer.scopes.splice(..0, self.scopes.iter().cloned());
+                }
+                format!("Bearer {}", access_token(&self.http, &bearer, credentials).await?)
             }
         };
         let mut header = HeaderValue::from_str(&text)
             .map_err(|_| ImageError::Unauthorized("unauthorized: the credentials cannot be sent in a header".into()))?;
         header.set_sensitive(true);
-        Ok(Some(header))
+        self.authorizations.lock().insert(url.origin(), header);
+        Ok(())
     }
 
     /// The error for an answer other than the expected one.
@@ -182,4 +204,8 @@ impl Access {
         let body = read_answer(answer, MAX_ANSWER).await.unwrap_or_default();
         errors::refused(&self.registry, request, status, &body)
     }
+}
+
+fn challenge_of(answer: &Response) -> Option<Challenge> {
+    if answer.status() == StatusCode::UNAUTHORIZED { Challenge::of(answer.headers()) } else { None }
 }

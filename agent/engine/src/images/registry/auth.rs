@@ -3,10 +3,11 @@
 use base64::Engine;
 use base64::alphabet::URL_SAFE;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use reqwest::header::WWW_AUTHENTICATE;
+use reqwest::header::CONTENT_TYPE;
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use skep_io::task::boxed;
+use skep_proto::image_json;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::percent::encode;
 use skep_proto::reference::DEFAULT_REGISTRY;
@@ -14,7 +15,9 @@ use skep_proto::reference::server_host;
 
 use super::super::error::ImageError;
 use super::access::Purpose;
-use super::http::{Http, MAX_ANSWER, read_answer};
+use super::challenge::{Bearer, Challenge};
+use super::http::{FORM, Http, MAX_ANSWER, read_answer};
+use super::redirect::is_same_party;
 use super::{Registries, errors};
 
 /// Some clients add padding, others do not.
@@ -59,12 +62,11 @@ struct AuthConfig {
     useragent: String,
 }
 
-/// The authentication that a registry requires.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Challenge {
-    Nothing,
-    Basic,
-    Bearer { realm: String, service: String },
+/// What the root of a registry's API answers.
+pub struct Root {
+    /// After all redirects.
+    pub url: Url,
+    pub challenge: Option<Challenge>,
 }
 
 impl Caller {
@@ -115,9 +117,11 @@ impl Registries {
         let registry = registry_of(server);
         let caller = Caller { user_agent: user_agent.to_owned(), ..Caller::default() };
         let (http, url) = self.connect(registry, None, &caller).await?;
-        match challenge(&http, &url, Purpose::Other).await? {
-            Challenge::Nothing => {}
-            Challenge::Basic => {
+        let root = ask_root(&http, &url, Purpose::Other).await?;
+        match root.challenge {
+            None => {}
+            Some(_) if !is_same_party(&url, &root.url) => return Err(errors::login_elsewhere(registry, &root.url)),
+            Some(Challenge::Basic) => {
                 let status =
                     http.send(http.client.get(url.clone()).basic_auth(username, Some(password))).await?.status();
                 if status == StatusCode::UNAUTHORIZED || status == StatusCode::FORBIDDEN {
@@ -129,7 +133,7 @@ impl Registries {
                     return Err(ImageError::Registry(format!("login attempt to {url} failed with status: {status}")));
                 }
             }
-            Challenge::Bearer { realm, service } => {
+            Some(Challenge::Bearer(Bearer { realm, service, .. })) => {
                 let query =
                     [("account", username), ("client_id", CLIENT_ID), ("offline_token", "true"), ("service", &service)];
                 let separator = if realm.contains('?') { '&' } else { '?' };
@@ -141,14 +145,13 @@ impl Registries {
     }
 }
 
-/// Requests an access token for `scopes` from a registry's token server.
+/// Requests an access token from a registry's token server.
 pub(super) async fn access_token(
     http: &Http,
-    realm: &str,
-    service: &str,
-    scopes: &[String],
+    wanted: &Bearer,
     credentials: &Credentials,
 ) -> Result<String, ImageError> {
+    let Bearer { realm, service, scopes, .. } = wanted;
     let login = match credentials {
         Credentials::Bearer(token) => return Ok(token.clone()),
         Credentials::Identity(token) => {
@@ -159,13 +162,13 @@ pub(super) async fn access_token(
                 ("scope", &scopes.join(" ")),
                 ("refresh_token", token),
             ];
-            let request = http.client.post(realm).header("Content-Type", "application/x-www-form-urlencoded");
+            let request = http.client.post(realm).header(CONTENT_TYPE, FORM);
             return token_of(http, request.body(serde_urlencode(&form)), realm).await;
         }
         Credentials::Basic(username, password) => Some((username, password)),
         Credentials::Anonymous => None,
     };
-    let mut query = vec![("service", service)];
+    let mut query = vec![("service", service.as_str())];
     query.extend(scopes.iter().map(|scope| ("scope", scope.as_str())));
     let separator = if realm.contains('?') { '&' } else { '?' };
     let request = http.client.get(format!("{realm}{separator}{}", serde_urlencode(&query)));
@@ -177,48 +180,20 @@ pub(super) async fn access_token(
 }
 
 /// Asks the root of a registry's API how it authenticates.
-pub(super) async fn challenge(http: &Http, base: &Url, purpose: Purpose) -> Result<Challenge, ImageError> {
+pub(super) async fn ask_root(http: &Http, base: &Url, purpose: Purpose) -> Result<Root, ImageError> {
     let answer = http.send(http.client.get(base.clone())).await?;
     let status = answer.status();
     let registry = base.authority();
-    let challenges = answer.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-    match (status, challenges.filter_map(parse_challenge).next()) {
-        (StatusCode::UNAUTHORIZED, Some(required)) => Ok(required),
+    let url = answer.url().clone();
+    match (status, Challenge::of(answer.headers())) {
+        (StatusCode::UNAUTHORIZED, challenge @ Some(_)) => Ok(Root { url, challenge }),
         // The request for a manifest reports what is wrong.
-        _ if status.is_success() || purpose == Purpose::Pull => Ok(Challenge::Nothing),
+        _ if status.is_success() || purpose == Purpose::Pull => Ok(Root { url, challenge: None }),
         (StatusCode::UNAUTHORIZED, None) => {
             Err(ImageError::Registry(format!("registry {registry} requires an unsupported kind of authentication")))
         }
         _ => Err(ImageError::Registry(format!("registry {registry} answered {base} with {status}"))),
     }
-}
-
-/// Parses `Basic realm="…"` or `Bearer realm="…",service="…"` (RFC 9110, section 11.6.1).
-pub(super) fn parse_challenge(header: &str) -> Option<Challenge> {
-    let (scheme, parameters) = header.trim().split_once(' ').unwrap_or((header.trim(), ""));
-    if scheme.eq_ignore_ascii_case("basic") {
-        return Some(Challenge::Basic);
-    }
-    if !scheme.eq_ignore_ascii_case("bearer") {
-        return None;
-    }
-    let mut realm = None;
-    let mut service = String::new();
-    let mut rest = parameters;
-    while let Some((key, after)) = rest.split_once('=') {
-        let after = after.trim_start();
-        let (value, next) = match after.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"')?,
-            None => after.split_once(',').unwrap_or((after, "")),
-        };
-        match key.trim().trim_start_matches(',').trim().to_ascii_lowercase().as_str() {
-            "realm" => realm = Some(value.to_owned()),
-            "service" => value.clone_into(&mut service),
-            _ => {}
-        }
-        rest = next.trim_start().trim_start_matches(',');
-    }
-    Some(Challenge::Bearer { realm: realm?, service })
 }
 
 #[boxed]
@@ -234,7 +209,7 @@ async fn token_of(http: &Http, request: reqwest::RequestBuilder, realm: &str) ->
     if !status.is_success() {
         return Err(errors::of_token_server(realm, status, &body));
     }
-    let answer = serde_json::from_slice::<Answer>(&body).ok();
+    let answer = image_json::read::<Answer>(&body).ok();
     let token = answer
         .into_iter()
         .flat_map(|answer| [answer.token, answer.access_token])
@@ -279,21 +254,6 @@ mod tests {
         assert_eq!(parse(r#"{"registrytoken":"t"}"#), Ok("bearer t".into()));
         assert!(parse("[]").is_ok_and(|a| a == "anonymous") || parse("[]").is_err());
         assert!(parse("nonsense").is_err());
-    }
-
-    #[test]
-    fn challenges_are_parsed_with_and_without_quotes() {
-        assert_eq!(parse_challenge("Basic realm=\"r\""), Some(Challenge::Basic));
-        assert_eq!(
-            parse_challenge("Bearer realm=\"https://a/t?x=1\",service=\"reg, one\",scope=\"s\""),
-            Some(Challenge::Bearer { realm: "https://a/t?x=1".into(), service: "reg, one".into() })
-        );
-        assert_eq!(
-            parse_challenge("bearer service=s, realm=http://a/t"),
-            Some(Challenge::Bearer { realm: "http://a/t".into(), service: "s".into() })
-        );
-        assert_eq!(parse_challenge("Negotiate"), None);
-        assert_eq!(parse_challenge("Bearer service=\"s\""), None);
     }
 
     #[test]

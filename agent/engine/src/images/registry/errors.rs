@@ -1,7 +1,8 @@
 //! Converts errors of registries to Docker's messages (moby, `distribution/errors.go`).
 
-use reqwest::StatusCode;
+use reqwest::{StatusCode, Url};
 use serde::Deserialize;
+use skep_proto::image_json;
 use skep_proto::reference::Reference;
 
 use super::super::error::ImageError;
@@ -12,20 +13,17 @@ const MAX_REASON: usize = 200;
 pub const DENIED: &str = "denied: requested access to the resource is denied";
 const UNAUTHORIZED: &str = "unauthorized: authentication required";
 
-/// An error of a registry (OCI distribution-spec, "Error Codes"). Go reads the names in any case.
+/// An error of a registry (OCI distribution-spec, "Error Codes").
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Reason {
-    #[serde(alias = "Code")]
     code: String,
-    #[serde(alias = "Message")]
     message: String,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Envelope {
-    #[serde(alias = "Errors")]
     errors: Vec<Reason>,
     /// Docker Hub's token server has this in place of `errors`.
     details: String,
@@ -33,7 +31,7 @@ struct Envelope {
 
 impl Reason {
     fn first(body: &[u8]) -> Option<Self> {
-        serde_json::from_slice::<Envelope>(body).ok()?.errors.into_iter().next()
+        image_json::read::<Envelope>(body).ok()?.errors.into_iter().next()
     }
 
     /// `manifest unknown: MESSAGE` for `MANIFEST_UNKNOWN`.
@@ -62,6 +60,7 @@ impl Session {
         match (status, reason.as_ref().map(|reason| reason.code.as_str())) {
             (StatusCode::UNAUTHORIZED, _) => self.of_login(ImageError::Unauthorized(UNAUTHORIZED.into())),
             (_, Some("MANIFEST_UNKNOWN" | "NOT_FOUND")) => no_manifest(reference, &cause),
+            (_, Some("BLOB_UNKNOWN")) => ImageError::NoManifest(format!("registry {registry} lacks {url}: {cause}")),
             (_, Some("NAME_UNKNOWN")) => {
                 ImageError::NoManifest(format!("repository {} not found: {cause}", reference.familiar_name()))
             }
@@ -81,7 +80,7 @@ impl Session {
 pub fn of_token_server(realm: &str, status: StatusCode, body: &[u8]) -> ImageError {
     let clipped = |text: &str| text.trim().chars().filter(|c| !c.is_control()).take(MAX_REASON).collect::<String>();
     let is_refusal = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::BAD_REQUEST);
-    let text = match serde_json::from_slice::<Envelope>(body) {
+    let text = match image_json::read::<Envelope>(body) {
         Ok(Envelope { errors, .. }) if !errors.is_empty() => clipped(&errors[0].text()),
         Ok(Envelope { details, .. }) if is_refusal && !details.is_empty() => {
             format!("unauthorized: {}", clipped(&details))
@@ -97,6 +96,15 @@ pub fn of_token_server(realm: &str, status: StatusCode, body: &[u8]) -> ImageErr
         _ => format!("token server {realm} answered with {status}"),
     };
     if is_refusal { ImageError::Unauthorized(text) } else { ImageError::Registry(text) }
+}
+
+/// For a challenge of an origin that the registry has redirected to.
+pub fn login_elsewhere(registry: &str, url: &Url) -> ImageError {
+    let other = url.authority();
+    ImageError::Unauthorized(format!(
+        "unauthorized: {registry} redirects to {other}, which wants a login, but credentials for {registry} go to no \
+         other host: log in to {other}, and use the image's name there"
+    ))
 }
 
 fn access_denied(reference: &Reference, cause: &str) -> ImageError {

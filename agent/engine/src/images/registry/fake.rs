@@ -2,7 +2,7 @@
 
 mod uploads;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use base64::Engine;
@@ -23,6 +23,8 @@ pub enum Login {
     Basic,
     /// A token of the registry's own token server, for `user` and `secret` or for the refresh token `refresh`.
     Bearer,
+    /// A token of its own token server, which gives one to everybody.
+    Public,
 }
 
 /// Faults of the registry.
@@ -34,6 +36,12 @@ pub struct Faults {
     pub unavailable: usize,
     /// Ignore `Range` headers.
     pub no_ranges: bool,
+    /// Answer `Range` headers with 416.
+    pub refuses_ranges: bool,
+    /// Number of requests for layers to answer with 503.
+    pub layer_outage: usize,
+    /// Redirect all requests to the registry at this address.
+    pub redirects_to: Option<String>,
     /// Send other bytes of the same length for blobs.
     pub forged: bool,
     /// Send more bytes than the manifest states.
@@ -60,6 +68,8 @@ struct Content {
     is_expired: bool,
     /// Path and range of each request.
     requests: Vec<String>,
+    /// The values of all `Authorization` headers.
+    authorizations: BTreeSet<String>,
 }
 
 /// Head, body, and whether the connection stays open.
@@ -146,6 +156,10 @@ impl FakeRegistry {
     pub fn requests_for(&self, blob: &[u8]) -> Vec<String> {
         let digest = Digest::of(blob).to_string();
         self.content.lock().requests.iter().filter(|line| line.contains(&digest)).cloned().collect()
+    }
+
+    pub fn authorizations(&self) -> BTreeSet<String> {
+        self.content.lock().authorizations.clone()
     }
 
     pub fn clear_requests(&self) {
@@ -236,12 +250,18 @@ fn answer(content: &mut Content, request: &Request, address: &str) -> Answer {
     if request.method != "HEAD" {
         content.requests.push(format!("{} {:?}", request.path, request.range));
     }
+    if !request.authorization.is_empty() {
+        content.authorizations.insert(request.authorization.clone());
+    }
+    if let Some(other) = &content.faults.redirects_to {
+        return reply("307 Temporary Redirect", &format!("Location: http://{other}{}\r\n", request.path), b"");
+    }
     let basic = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode("user:secret"));
     if request.path.starts_with("/token") {
         content.is_expired = false;
         let body = String::from_utf8_lossy(&request.body);
         let refreshed = body.contains("grant_type=refresh_token") && body.contains("refresh_token=refresh");
-        return match request.authorization == basic || refreshed {
+        return match request.authorization == basic || refreshed || content.login == Login::Public {
             true => reply("200 OK", "", br#"{"token":"granted"}"#),
             false => reply("401 Unauthorized", "", br#"{"details":"incorrect username or password"}"#),
         };
@@ -251,8 +271,8 @@ fn answer(content: &mut Content, request: &Request, address: &str) -> Answer {
         Login::None => None,
         Login::Basic if request.authorization == basic => None,
         Login::Basic => Some("Basic realm=\"fake\"".to_owned()),
-        Login::Bearer if request.authorization == "Bearer granted" && !content.is_expired => None,
-        Login::Bearer => Some(format!("Bearer realm=\"http://{address}/token\",service=\"fake\"")),
+        Login::Bearer | Login::Public if request.authorization == "Bearer granted" && !content.is_expired => None,
+        Login::Bearer | Login::Public => Some(format!("Bearer realm=\"http://{address}/token\",service=\"fake\"")),
     };
     if let Some(challenge) = challenge {
         let body = br#"{"errors":[{"code":"UNAUTHORIZED","message":"authentication required"}]}"#;
@@ -286,6 +306,13 @@ fn answer(content: &mut Content, request: &Request, address: &str) -> Answer {
         return reply("200 OK", &media_type, &bytes);
     }
     let faults = &mut content.faults;
+    if faults.layer_outage > 0 {
+        faults.layer_outage -= 1;
+        return reply("503 Service Unavailable", "", b"later");
+    }
+    if faults.refuses_ranges && request.range.is_some() {
+        return reply("416 Range Not Satisfiable", "", b"");
+    }
     let bytes = if faults.forged { vec![b'?'; bytes.len()] } else { bytes };
     let bytes = if faults.endless { [bytes, vec![0; 100_000]].concat() } else { bytes };
     let (status, rest) = match request.range {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use backon::Retryable;
 use bytes::Bytes;
 use rand::RngExt;
-use reqwest::header::{ACCEPT, LINK, RANGE};
+use reqwest::header::{ACCEPT, CONTENT_RANGE, LINK, RANGE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 use skep_io::backoff::Backoff;
 use skep_io::task::boxed;
@@ -23,11 +23,13 @@ use super::{ACCEPTED, Session};
 
 /// Attempts for a document. Few, because the client sees no progress during them.
 pub const DOCUMENT_ATTEMPTS: usize = 3;
-/// Attempts for a blob without progress; every received byte resets the count.
-const BLOB_ATTEMPTS: usize = 6;
+/// Attempts for a blob without progress, which span over a minute. Docker's span 50 seconds.
+const BLOB_ATTEMPTS: usize = 13;
+/// The same at a mirror, since the next source may have the blob at once.
+const MIRROR_ATTEMPTS: usize = 6;
 /// Delay after the first failure. It doubles with each failure, plus up to half at random.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
-const MAX_WAIT: Duration = Duration::from_millis(51_200);
+const MAX_WAIT: Duration = Duration::from_secs(8);
 /// Tags requested per page.
 const TAGS_AT_ONCE: usize = 1000;
 /// Limit on the tags of a repository, and on the bytes of one page of them.
@@ -41,7 +43,6 @@ const QUEUE: usize = 64;
 pub struct FoundManifest {
     pub bytes: Bytes,
     pub digest: Digest,
-    pub media_type: Option<String>,
 }
 
 /// Called with the number of bytes of a blob that were downloaded so far.
@@ -74,7 +75,7 @@ impl Session {
                 Ok((next_page(&answer), read_answer(answer, MAX_PAGE).await?))
             })
             .await?;
-            let page = serde_json::from_slice::<Page>(&body);
+            let page = skep_proto::image_json::read::<Page>(&body);
             let page = page
                 .map_err(|e| ImageError::Malformed(format!("malformed list of tags: {e}")))?
                 .tags
@@ -109,10 +110,7 @@ impl Session {
         if let Some(expected) = reference.digest().filter(|expected| *expected != digest) {
             return Err(ImageError::WrongDigest { expected, found: digest });
         }
-        let media_type = serde_json::from_slice::<serde_json::Value>(&bytes)
-            .ok()
-            .and_then(|json| Some(json.get("mediaType")?.as_str()?.to_owned()));
-        Ok(FoundManifest { bytes, digest, media_type })
+        Ok(FoundManifest { bytes, digest })
     }
 
     /// Downloads a small blob, such as a configuration, to memory and verifies it.
@@ -122,9 +120,8 @@ impl Session {
                 "the image's configuration is larger than {MAX_DOCUMENT} bytes"
             )));
         }
-        let url = self.url(&format!("blobs/{}", blob.digest));
-        retrying(DOCUMENT_ATTEMPTS, || async {
-            let bytes = read_answer(self.request(|http| http.get(url.clone())).await?, blob.size).await?;
+        retrying(self.blob_attempts(), || async {
+            let bytes = read_answer(self.accept_blob(self.ask_for_blob(blob, 0).await?).await?, blob.size).await?;
             match Digest::of(&bytes) {
                 found if found == blob.digest => Ok(bytes),
                 found => Err(ImageError::WrongDigest { expected: blob.digest, found }),
@@ -140,16 +137,18 @@ impl Session {
         mut partial: Partial,
         progress: Progress,
     ) -> Result<Partial, ImageError> {
-        let mut pauses = pauses_between(BLOB_ATTEMPTS);
+        let mut pauses = pauses_between(self.blob_attempts());
         if partial.len() > blob.size {
             partial.restart()?;
         }
+        // A download that starts over makes progress only beyond this.
+        let mut furthest = partial.len();
         while partial.len() < blob.size {
-            let before = partial.len();
             let (back, result) = self.blob_once(blob, partial, &progress).await?;
             partial = back;
-            if partial.len() > before {
-                pauses = pauses_between(BLOB_ATTEMPTS);
+            if partial.len() > furthest {
+                furthest = partial.len();
+                pauses = pauses_between(self.blob_attempts());
             }
             let Err(error) = result else { continue };
             if !error.is_temporary() {
@@ -172,26 +171,26 @@ impl Session {
         mut partial: Partial,
         progress: &Progress,
     ) -> Result<(Partial, Result<(), ImageError>), ImageError> {
-        let url = self.url(&format!("blobs/{}", blob.digest));
-        let start = partial.len();
-        let request = |http: &Client| match start {
-            0 => http.get(url.clone()),
-            _ => http.get(url.clone()).header(RANGE, format!("bytes={start}-")),
-        };
-        let mut answer = match self.request(request).await {
+        let mut answer = self.ask_for_blob(blob, partial.len()).await;
+        if partial.len() > 0 && answer.as_ref().is_ok_and(|answer| is_other_range(answer, partial.len())) {
+            partial.restart()?;
+            if answer.as_ref().is_ok_and(|answer| answer.status() != StatusCode::OK) {
+                answer = self.ask_for_blob(blob, 0).await;
+            }
+        }
+        let mut answer = match async { self.accept_blob(answer?).await }.await {
             Ok(answer) => answer,
             Err(error) => return Ok((partial, Err(error))),
         };
-        // The registry does not support ranges.
-        if start > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
-            partial.restart()?;
+        if answer.status() == StatusCode::OK && answer.content_length().is_some_and(|length| length != blob.size) {
+            return Ok((partial, Err(self.wrong_size(blob))));
         }
         let mut expected = blob.size - partial.len();
         let (chunks, receiver) = mpsc::channel::<Bytes>(QUEUE);
         let writing = write_chunks(partial, receiver, progress.clone());
         let reading = async move {
             while let Some(chunk) = next_chunk(&mut answer).await? {
-                expected = expected.checked_sub(chunk.len() as u64).ok_or_else(|| self.too_long(blob))?;
+                expected = expected.checked_sub(chunk.len() as u64).ok_or_else(|| self.wrong_size(blob))?;
                 if chunks.send(chunk).await.is_err() {
                     // The disk failed; the writer returns the error.
                     break;
@@ -210,9 +209,39 @@ impl Session {
         Ok((partial?, result))
     }
 
+    fn blob_attempts(&self) -> usize {
+        if self.mirror.is_some() { MIRROR_ATTEMPTS } else { BLOB_ATTEMPTS }
+    }
+
+    async fn ask_for_blob(&self, blob: &Descriptor, start: u64) -> Result<Response, ImageError> {
+        let url = self.url(&format!("blobs/{}", blob.digest));
+        let request = |http: &Client| match start {
+            0 => http.get(url),
+            _ => http.get(url).header(RANGE, format!("bytes={start}-")),
+        };
+        self.access.send(request).await.map_err(|error| self.of_login(error))
+    }
+
+    /// Only a success is returned.
+    async fn accept_blob(&self, answer: Response) -> Result<Response, ImageError> {
+        // The registry has admitted the request, and a new one gets a new signature for its store.
+        let url = answer.url();
+        if answer.status() == StatusCode::FORBIDDEN && !url.path().starts_with("/v2/") {
+            let registry = self.reference.registry();
+            return Err(ImageError::Registry(format!(
+                "the store of {registry} refuses {} with status 403",
+                shown(url)
+            )));
+        }
+        self.accept(answer).await
+    }
+
     /// Sends a request, with a new token if the old one has expired. Only a success is returned.
-    async fn request(&self, request: impl Fn(&Client) -> RequestBuilder + Send + Sync) -> Result<Response, ImageError> {
-        let answer = self.access.send(request).await.map_err(|error| self.of_login(error))?;
+    async fn request(&self, request: impl FnOnce(&Client) -> RequestBuilder + Send) -> Result<Response, ImageError> {
+        self.accept(self.access.send(request).await.map_err(|error| self.of_login(error))?).await
+    }
+
+    async fn accept(&self, answer: Response) -> Result<Response, ImageError> {
         if answer.status().is_success() {
             return Ok(answer);
         }
@@ -237,13 +266,25 @@ impl Session {
         self.url(&format!("manifests/{name}"))
     }
 
-    fn too_long(&self, blob: &Descriptor) -> ImageError {
+    fn wrong_size(&self, blob: &Descriptor) -> ImageError {
         ImageError::Malformed(format!(
-            "registry {} sent more for {} than the {} bytes stated in the manifest",
+            "registry {} has {} with another size than the {} bytes that the manifest states",
             self.reference.registry(),
             blob.digest,
             blob.size
         ))
+    }
+}
+
+/// Whether the server ignores or refuses the range from `start` on, or sends another one (RFC 9110, section 14).
+fn is_other_range(answer: &Response, start: u64) -> bool {
+    match answer.status() {
+        StatusCode::OK | StatusCode::RANGE_NOT_SATISFIABLE => true,
+        StatusCode::PARTIAL_CONTENT => {
+            let range = answer.headers().get(CONTENT_RANGE);
+            range.is_some_and(|range| !range.as_bytes().starts_with(format!("bytes {start}-").as_bytes()))
+        }
+        _ => false,
     }
 }
 

@@ -6,18 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use reqwest::header::RETRY_AFTER;
+use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, Request, RequestBuilder, Response, StatusCode, Url};
 use skep_io::task::boxed;
 use tokio::time::Instant;
 
 use super::super::error::{ImageError, blocking};
 use super::errors::root_cause;
-use super::{CONNECT_TIMEOUT, READ_TIMEOUT};
+use super::{CONNECT_TIMEOUT, READ_TIMEOUT, redirect};
 
 /// The longest `Retry-After` that is waited for. After a longer one, requests fail without being sent.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Limit on the answers of token servers and searches, and on errors, in bytes.
 pub const MAX_ANSWER: u64 = 1 << 20;
+pub const FORM: &str = "application/x-www-form-urlencoded";
 /// Registries decide by the first product which manifests a client reads: this is the release whose API skep has.
 const USER_AGENT: &str = concat!("docker/28.2.2 skep/", env!("CARGO_PKG_VERSION"), " os/linux");
 
@@ -39,6 +41,7 @@ impl Http {
             let mut builder = Client::builder()
                 .danger_accept_invalid_certs(!verifies)
                 .connect_timeout(CONNECT_TIMEOUT)
+                .redirect(Policy::none())
                 .user_agent(agent);
             if let Some(folder) = certificates {
                 builder = with_certificates(builder, &folder)?;
@@ -50,12 +53,12 @@ impl Http {
         .await
     }
 
-    /// Sends a request whose answer begins soon.
+    /// Sends a request whose answer begins soon, and follows its redirects.
     pub async fn send(&self, request: RequestBuilder) -> Result<Response, ImageError> {
-        self.execute(build(request)?, Some(READ_TIMEOUT)).await
+        redirect::follow(build(request)?, |request| self.execute(request, Some(READ_TIMEOUT))).await
     }
 
-    /// Sends a request; `timeout` limits the time until its answer begins.
+    /// Sends one request; `timeout` limits the time until its answer begins.
     #[boxed]
     pub async fn execute(&self, request: Request, timeout: Option<Duration>) -> Result<Response, ImageError> {
         let (first, rest) = request.method().as_str().split_at(1);

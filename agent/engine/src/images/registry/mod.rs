@@ -2,13 +2,17 @@
 
 mod access;
 mod auth;
+mod challenge;
 mod errors;
 mod fetch;
 mod http;
 mod layer_source;
+mod look_up;
 mod mirror;
 mod pull;
 mod push;
+mod recent;
+mod redirect;
 mod report;
 mod search;
 mod upload;
@@ -23,21 +27,22 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use reqwest::Url;
 use skep_proto::model::container::RegistryAuth;
-use skep_proto::platform::ImagePlatform;
 use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
 
 pub use errors::root_cause;
 pub use fetch::write_chunks;
 pub use layer_source::LayerSource;
+pub use look_up::Distribution;
 pub use mirror::Mirror;
 pub use pull::{PullStream, check_sizes, names_of};
 pub use push::PushStream;
 
-use super::document::{DOCKER_LIST, DOCKER_MANIFEST, Document, ImageDocument, OCI_INDEX, OCI_MANIFEST};
+use super::document::{DOCKER_LIST, DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST};
 use super::error::ImageError;
 use access::{Access, Purpose};
 use auth::Caller;
 use http::Http;
+use recent::RecentDocuments;
 
 /// Timeout for connecting to a registry.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,17 +52,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Media types with which a pull can begin.
 const ACCEPTED: &[&str] = &[OCI_INDEX, DOCKER_LIST, OCI_MANIFEST, DOCKER_MANIFEST];
-
-/// An image in a registry (Engine API, "Get image information from the registry").
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Distribution {
-    /// Digest of the manifest or index, `sha256:…`.
-    pub digest: String,
-    pub media_type: String,
-    /// Bytes of the manifest or index.
-    pub size: u64,
-    pub platforms: Vec<ImagePlatform>,
-}
 
 #[derive(Debug)]
 pub struct Registries {
@@ -70,6 +64,7 @@ pub struct Registries {
     certificates: PathBuf,
     /// `http` or `https`, as detected for insecure registries.
     schemes: Mutex<HashMap<String, &'static str>>,
+    recent: RecentDocuments,
 }
 
 /// Access to one repository of a registry with one set of credentials.
@@ -85,7 +80,14 @@ impl Registries {
     /// `insecure` lists registries that need no verified TLS, each as `HOST[:PORT]` or as a subnet of addresses.
     pub fn new(insecure: Vec<String>, mirrors: Vec<Mirror>, certificates: PathBuf) -> Self {
         skep_io::tls::install_provider();
-        Self { insecure, mirrors, index: "https://index.docker.io".into(), certificates, schemes: Mutex::default() }
+        Self {
+            insecure,
+            mirrors,
+            index: "https://index.docker.io".into(),
+            certificates,
+            schemes: Mutex::default(),
+            recent: RecentDocuments::default(),
+        }
     }
 
     /// The answer of the first source of `reference` that has one. Errors of mirrors are only logged.
@@ -214,44 +216,6 @@ impl Registries {
             known == registry || address.is_some_and(|a| known.parse::<IpNet>().is_ok_and(|subnet| subnet.contains(&a)))
         };
         host == "localhost" || address.is_some_and(|a| a.is_loopback()) || self.insecure.iter().any(named)
-    }
-}
-
-impl Session {
-    /// The configuration of the image for this node's platform, or else for the first one.
-    pub async fn document(&self) -> Result<ImageDocument, ImageError> {
-        let mut document = Document::parse(&self.manifest(&self.reference).await?.bytes)?;
-        if let Document::Index(index) = &document {
-            let platforms = index.manifests.iter().map(|entry| (&entry.digest, entry.platform.as_ref()));
-            let chosen = super::platform::choose(platforms, &super::platform::Platform::host());
-            if let Some(digest) = chosen.or_else(|| index.manifests.first().map(|entry| entry.digest)) {
-                document = Document::parse(&self.manifest(&self.reference.with_digest(digest)).await?.bytes)?;
-            }
-        }
-        match document {
-            Document::Manifest(manifest) => ImageDocument::parse(&self.small_blob(&manifest.config).await?),
-            Document::Index(_) => Err(ImageError::NoManifest(format!("{} has no image", self.reference.familiar()))),
-        }
-    }
-
-    pub async fn distribution(&self) -> Result<Distribution, ImageError> {
-        let found = self.manifest(&self.reference).await?;
-        let document = Document::parse(&found.bytes)?;
-        let platforms = match &document {
-            Document::Index(index) => {
-                index.manifests.iter().filter_map(|entry| entry.platform.clone()).map(ImagePlatform::from).collect()
-            }
-            Document::Manifest(manifest) => {
-                let config = self.small_blob(&manifest.config).await?;
-                let platform = ImageDocument::parse(&config)?.platform;
-                vec![platform.into()]
-            }
-        };
-        let media_type = found.media_type.unwrap_or_else(|| match document {
-            Document::Index(_) => OCI_INDEX.to_owned(),
-            Document::Manifest(_) => OCI_MANIFEST.to_owned(),
-        });
-        Ok(Distribution { digest: found.digest.to_string(), media_type, size: found.bytes.len() as u64, platforms })
     }
 }
 

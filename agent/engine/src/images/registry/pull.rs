@@ -13,24 +13,21 @@ use skep_proto::model::engine::PullProgress;
 use skep_proto::reference::Reference;
 
 use super::super::builtin::local_name;
-use super::super::document::{Descriptor, Document, ImageDocument, Manifest};
+use super::super::document::{Descriptor, ImageDocument, Manifest};
 use super::super::error::{ImageError, blocking};
 use super::super::install::PendingImage;
 use super::super::lease::Lease;
 use super::super::peers::{BlobBeginning, PulledDocuments};
-use super::super::platform::{Platform, choose};
+use super::super::platform::Platform;
 use super::super::{Images, Limits};
 use super::Session;
-use super::fetch::FoundManifest;
+use super::look_up::{Fallback, FoundImage};
 use super::mirror::Mirror;
 use super::report::{Reporter, reported};
 
 /// Progress of a pull, which may end with an error. Dropping it cancels the pull; finished downloads are kept for the
 /// next one.
 pub type PullStream = BoxStream<'static, Result<PullProgress, ImageError>>;
-
-/// Limit on nested indexes.
-const MAX_NESTING: usize = 4;
 
 /// The documents of an image, fetched before the first progress message.
 pub(super) struct Plan {
@@ -140,111 +137,28 @@ impl Images {
         reference: Reference,
         platform: &Platform,
     ) -> Result<Plan, ImageError> {
+        let FoundImage { indexes, found, manifest, config } =
+            self.find_image(&session, platform, Fallback::Nothing).await?;
+        let diff_ids = ImageDocument::parse(&config)?.layers;
+        if diff_ids.len() != manifest.layers.len() {
+            return Err(ImageError::Malformed(format!(
+                "invalid manifest, layers length mismatch: expected {}, got {}",
+                diff_ids.len(),
+                manifest.layers.len()
+            )));
+        }
+        check_sizes(&manifest, &self.0.limits)?;
+        let document = String::from_utf8(config.to_vec())
+            .map_err(|_| ImageError::Malformed("malformed image configuration: not UTF-8".into()))?;
+        let index = indexes.first().map(|index| index.digest);
+        let manifest_digest = found.digest;
         let lease = Arc::new(self.0.pins.lease());
-        let mut wanted = reference.clone();
-        let mut first = None;
-        let mut index = None;
-        for _ in 0..MAX_NESTING {
-            let found = match self.known_manifest(&session, &wanted, index.is_some(), &lease).await {
-                Some(known) => known,
-                None => session.manifest(&wanted).await?,
-            };
-            first.get_or_insert(found.digest);
-            let manifest = match Document::parse(&found.bytes)? {
-                Document::Manifest(manifest) => manifest,
-                Document::Index(list) => {
-                    let platforms = list.manifests.iter().map(|entry| (&entry.digest, entry.platform.as_ref()));
-                    let chosen = choose(platforms, platform).ok_or_else(|| {
-                        ImageError::NoManifest(format!(
-                            "no matching manifest for {platform} in the manifest list entries of {}",
-                            reference.familiar()
-                        ))
-                    })?;
-                    self.store_document(found.bytes.to_vec(), &lease).await?;
-                    index.get_or_insert(found.digest);
-                    wanted = reference.with_digest(chosen);
-                    continue;
-                }
-            };
-            self.store_document(found.bytes.to_vec(), &lease).await?;
-            let config = self.configuration(&session, &manifest.config, &lease).await?;
-            let parsed = ImageDocument::parse(&config)?;
-            if parsed.layers.len() != manifest.layers.len() {
-                return Err(ImageError::Malformed(format!(
-                    "invalid manifest, layers length mismatch: expected {}, got {}",
-                    parsed.layers.len(),
-                    manifest.layers.len()
-                )));
-            }
-            check_sizes(&manifest, &self.0.limits)?;
-            let document = String::from_utf8(config)
-                .map_err(|_| ImageError::Malformed("malformed image configuration: not UTF-8".into()))?;
-            return Ok(Plan {
-                session,
-                digest: first.unwrap_or(found.digest),
-                reference,
-                lease,
-                index,
-                manifest,
-                manifest_digest: found.digest,
-                document,
-                diff_ids: parsed.layers,
-            });
-        }
-        Err(ImageError::Malformed(format!("indexes are nested more than {MAX_NESTING} deep")))
-    }
-
-    /// The manifest for `wanted`, if it is in the content store and the repository has it too. `is_listed`: an index of
-    /// the repository names it.
-    async fn known_manifest(
-        &self,
-        session: &Session,
-        wanted: &Reference,
-        is_listed: bool,
-        lease: &Lease,
-    ) -> Option<FoundManifest> {
-        let was_pulled = |name: &Reference| self.0.catalog.state().names.contains_key(name);
-        let digest = match wanted.digest() {
-            Some(digest) if is_listed || was_pulled(&wanted.with_digest(digest)) => digest,
-            // It may be here from another repository.
-            Some(digest) => {
-                self.0.content.size(&digest)?;
-                session.digest(wanted).await.filter(|found| *found == digest)?
-            }
-            // Only if the tag was pulled before can its manifest be here.
-            None if was_pulled(wanted) => session.digest(wanted).await?,
-            None => return None,
-        };
-        lease.hold(digest);
-        self.0.content.size(&digest)?;
         let inner = self.0.clone();
-        let bytes = blocking(move || inner.content.read(&digest)).await.ok()?;
-        Some(FoundManifest { bytes: bytes.into(), digest, media_type: None })
-    }
-
-    async fn store_document(&self, bytes: Vec<u8>, lease: &Arc<Lease>) -> Result<Digest, ImageError> {
-        let inner = self.0.clone();
-        let lease = lease.clone();
-        blocking(move || inner.content.put(&bytes, &lease)).await
-    }
-
-    async fn configuration(
-        &self,
-        session: &Session,
-        config: &Descriptor,
-        lease: &Arc<Lease>,
-    ) -> Result<Vec<u8>, ImageError> {
-        lease.hold(config.digest);
-        let inner = self.0.clone();
-        let digest = config.digest;
-        if inner.content.size(&digest).is_some()
-            && let Ok(known) = blocking(move || inner.content.read(&digest)).await
-        {
-            return Ok(known);
-        }
-        let bytes = session.small_blob(config).await?;
-        self.store_document(bytes.clone(), lease).await?;
-        Ok(bytes)
+        let held = lease.clone();
+        let mut documents = indexes.into_iter().map(|index| index.bytes).chain([found.bytes, config]);
+        blocking(move || documents.try_for_each(|bytes| inner.content.put(&bytes, &held).map(drop))).await?;
+        let digest = index.unwrap_or(manifest_digest);
+        Ok(Plan { session, reference, lease, digest, index, manifest, manifest_digest, document, diff_ids })
     }
 
     async fn run_pull(&self, plan: Plan, report: &Reporter<PullProgress>) -> Result<(), ImageError> {

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use base64::Engine;
 use futures_util::StreamExt;
 use serde_json::json;
@@ -96,6 +98,79 @@ async fn an_interrupted_download_is_resumed() {
 async fn an_interrupted_download_starts_over_if_the_registry_ignores_ranges() {
     let (world, registry, _) = setup(Login::None, Faults { cuts: 2, no_ranges: true, ..Faults::default() }).await;
     pull(&world, &format!("{}/app:1", registry.address), None).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_interrupted_download_starts_over_if_the_registry_refuses_ranges() {
+    let (world, registry, _) = setup(Login::None, Faults { cuts: 1, refuses_ranges: true, ..Faults::default() }).await;
+    pull(&world, &format!("{}/app:1", registry.address), None).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_pull_outlasts_an_outage_for_longer_than_docker() {
+    let (world, registry, _) = setup(Login::None, Faults { layer_outage: usize::MAX, ..Faults::default() }).await;
+    let mut stream = world.images.pull(&format!("{}/app:1", registry.address), None, None).await.unwrap();
+    let began = tokio::time::Instant::now();
+    // A paused clock would jump to the time limits of requests. A blocking task keeps it still, so it moves in steps.
+    tokio::time::pause();
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv());
+    let error = loop {
+        match futures_util::poll!(stream.next()) {
+            std::task::Poll::Ready(step) => match step.unwrap() {
+                Ok(_) => {}
+                Err(error) => break error,
+            },
+            std::task::Poll::Pending => tokio::time::advance(Duration::from_millis(20)).await,
+        }
+    };
+    assert!(error.is_temporary(), "{error}");
+    assert!(began.elapsed() > Duration::from_secs(50), "Docker pauses for 5, 10, 15 and 20 s");
+}
+
+#[tokio::test]
+async fn a_name_that_redirects_is_pulled_without_giving_its_credentials_away() {
+    let password = auth(r#"{"username":"user","password":"secret"}"#);
+    let front_of = async |registry: &FakeRegistry| {
+        let faults = Faults { redirects_to: Some(registry.address.clone()), ..Faults::default() };
+        FakeRegistry::start(Login::None, faults).await
+    };
+    let (world, public, sample) = setup(Login::Public, Faults::default()).await;
+    let front = front_of(&public).await;
+    pull(&world, &format!("{}/app:1", front.address), Some(&password)).await.unwrap();
+    assert_eq!(world.images.list()[0].id, sample.id());
+    assert_eq!(public.authorizations(), ["Bearer granted".to_owned()].into());
+    assert_eq!(front.authorizations(), [].into());
+
+    for login in [Login::Basic, Login::Bearer] {
+        let private = FakeRegistry::start(login, Faults::default()).await;
+        let front = front_of(&private).await;
+        let pulled = pull(&world, &format!("{}/app:1", front.address), Some(&password)).await.unwrap_err();
+        let logged_in = world.images.login(&front.address, "user", "secret", "").await.unwrap_err();
+        for error in [pulled, logged_in] {
+            assert!(error.to_string().contains(&format!("log in to {}", private.address)), "{error}");
+        }
+        assert_eq!(private.authorizations(), [].into());
+    }
+}
+
+#[tokio::test]
+async fn look_ups_and_a_pull_of_a_tag_request_its_manifest_once() {
+    let (world, registry, sample) = setup(Login::None, Faults::default()).await;
+    let reference = format!("{}/app:1", registry.address);
+    let digest = Digest::of(&sample.manifest).to_string();
+    assert_eq!(world.images.tag_digest(&reference, None, std::slice::from_ref(&digest)).await.unwrap(), digest);
+    assert_eq!(registry.manifests(), 0, "a known digest needs no document");
+    assert_eq!(world.images.tag_digest(&reference, None, &[]).await.unwrap(), digest);
+    assert_eq!(world.images.distribution(&reference, None).await.unwrap().digest, digest);
+    world.images.declared_volumes(&format!("{reference}@{digest}"), None).await.unwrap();
+    pull(&world, &reference, None).await.unwrap();
+    assert_eq!((registry.manifests(), registry.requests_for(&sample.config).len()), (1, 1));
+
+    let moved = Sample::new("other", &[]);
+    registry.add("app", "1", &moved);
+    let found = world.images.tag_digest(&reference, None, &[digest]).await.unwrap();
+    assert_eq!(found, Digest::of(&moved.manifest).to_string());
 }
 
 #[tokio::test]
@@ -260,7 +335,7 @@ async fn the_next_credentials_are_tried_after_a_refusal_and_the_refused_ones_are
         let with_stored = |password: &str| {
             let registry = registry.address.clone();
             let password = Confidential(password.into());
-            let stored = registry_auth::Login { stack: String::new(), registry, user: "user".into(), password };
+            let stored = registry_auth::Login { registry, user: "user".into(), password, ..Default::default() };
             let old = auth(r#"{"username":"user","password":"old"}"#);
             registry_auth::Logins { logins: vec![stored] }.for_image(&[].into(), &reference, Some(old))
         };
@@ -352,7 +427,7 @@ async fn a_registry_is_left_alone_for_as_long_as_it_asks() {
     registry.add_answer("/v2/app/manifests/1", "429 Too Many Requests", "Retry-After: 3600\r\n", "");
     let error = pull(&world, &format!("{}/app:1", registry.address), None).await.unwrap_err();
     assert!(error.to_string().contains("toomanyrequests: the registry asks to wait 3"), "{error}");
-    assert_eq!(registry.manifests(), 1);
+    assert_eq!(registry.manifests(), 0, "the answer to HEAD has asked for the pause");
 }
 
 #[tokio::test]

@@ -186,7 +186,7 @@ impl Access {
             request = request.header(CONTENT_RANGE, format!("{start}-{}", blob.size - 1));
         }
         let answer = tokio::select! {
-            answer = self.send_once(request, None) => answer?,
+            answer = self.send_within(request, None) => answer?,
             () = stalled(&sent, blob.size) => {
                 return Err(ImageError::Registry(format!("registry {} no longer accepts data", self.registry)));
             }
@@ -198,10 +198,7 @@ impl Access {
                 Ok(())
             }
             // Tokens expire during long uploads.
-            StatusCode::UNAUTHORIZED => {
-                self.log_in_again(&answer).await?;
-                Err(ImageError::Registry("unauthorized: authentication required".into()))
-            }
+            StatusCode::UNAUTHORIZED => Err(ImageError::Registry("unauthorized: authentication required".into())),
             StatusCode::NOT_FOUND | StatusCode::RANGE_NOT_SATISFIABLE => {
                 Err(ImageError::Registry(format!("registry {} has lost an upload", self.registry)))
             }
@@ -213,8 +210,8 @@ impl Access {
     async fn commit(&self, session: &Session, digest: &Digest) -> Result<(), ImageError> {
         let mut url = session.location.clone();
         url.query_pairs_mut().append_pair("digest", &digest.to_string());
-        let put = |http: &reqwest::Client| http.put(url.clone()).header(CONTENT_LENGTH, 0).header(CONTENT_TYPE, OCTETS);
-        let answer = self.send_within(COMMIT_TIMEOUT, put).await?;
+        let put = self.client().put(url.clone()).header(CONTENT_LENGTH, 0).header(CONTENT_TYPE, OCTETS);
+        let answer = self.send_within(put, Some(COMMIT_TIMEOUT)).await?;
         match answer.status() {
             StatusCode::CREATED | StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
             _ => Err(self.refusal(url.as_str(), answer).await),
