@@ -125,6 +125,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         clock: Arc::new(node::now),
         requests: Arc::default(),
         author: None,
+        tags: None,
     };
     services.image_pins.0.set(backend.clone()).ok().context("the daemon has one backend")?;
     let notifying = backend.clone();

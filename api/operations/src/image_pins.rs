@@ -60,14 +60,54 @@ impl Backend {
     /// # Errors
     /// The registry's.
     pub async fn distribution(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<Distribution, EngineError> {
-        let copies = self.copies(reference).await;
-        // A digest is the same everywhere, and the registry knows all platforms.
-        if !reference.contains('@')
-            && let Some(local) = newest_local(&copies)
-        {
-            return Ok(describe(reference, local));
+        match self.local_under_tag(reference).await {
+            Some(local) => Ok(local),
+            None => self.in_registry(reference, auth).await,
         }
-        self.engine.distribution(reference, auth).await
+    }
+
+    /// The digest of [`Self::distribution`]. A tag that has not moved costs no request that a registry counts.
+    ///
+    /// # Errors
+    /// The registry's.
+    pub async fn digest_of(&self, tag: &str, auth: Option<RegistryAuth>) -> Result<String, EngineError> {
+        match self.local_under_tag(tag).await {
+            Some(local) => Ok(local.digest),
+            None => self.registry_digest(tag, auth).await,
+        }
+    }
+
+    async fn local_under_tag(&self, reference: &str) -> Option<Distribution> {
+        // A digest is the same everywhere, and the registry knows all platforms.
+        if reference.contains('@') {
+            return None;
+        }
+        newest_local(&self.copies(reference).await).map(|local| describe(reference, local))
+    }
+
+    async fn in_registry(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<Distribution, EngineError> {
+        self.engine.distribution(&self.as_resolved(reference, auth.clone()).await?, auth).await
+    }
+
+    /// During an apply, the reference with the digest that its tag stands for in that apply.
+    pub(crate) async fn as_resolved(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<String, EngineError> {
+        if self.tags.is_none() || reference.contains('@') {
+            return Ok(reference.to_owned());
+        }
+        Ok(with_digest(reference, &self.registry_digest(reference, auth).await?))
+    }
+
+    async fn registry_digest(&self, tag: &str, auth: Option<RegistryAuth>) -> Result<String, EngineError> {
+        let resolve = async {
+            let services = self.newest_services();
+            let pins = services.iter().filter_map(|service| pin_of(&service.spec, tag)?.split_once('@'));
+            let in_use: Vec<String> = pins.map(|(_, digest)| digest.to_owned()).collect();
+            self.engine.tag_digest(tag, auth, &in_use).await
+        };
+        match &self.tags {
+            Some(tags) => tags.digest(tag, resolve).await,
+            None => resolve.await,
+        }
     }
 
     /// Like [`Self::distribution`], for a client that pins a service itself and does not say which. When the registry
@@ -133,7 +173,7 @@ impl Backend {
         if is_builtin(reference) || !is_small || self.has_copy(reference).await {
             return None;
         }
-        match tokio::time::timeout(REGISTRY, self.engine.distribution(reference, auth)).await {
+        match tokio::time::timeout(REGISTRY, self.in_registry(reference, auth)).await {
             Ok(found) => found.err().map(|error| error.to_string()),
             Err(_) => Some("its registry does not answer".into()),
         }
@@ -211,7 +251,7 @@ impl Backend {
             }
             let own_auth = container.auth_for(tag).or_else(|| earlier.auth_for(tag));
             let auth = self.registry_auth(&spec.annotations.labels, tag, own_auth);
-            let found = tokio::time::timeout(REGISTRY, self.distribution(tag, auth)).await;
+            let found = tokio::time::timeout(REGISTRY, self.digest_of(tag, auth)).await;
             if !matches!(found, Ok(Ok(_))) {
                 warnings.push(kept_warning(&spec.annotations.name, tag));
                 container.image.clone_from(&earlier.image);
@@ -381,7 +421,7 @@ fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
     let given = reference.split_once('@').map(|(_, digest)| digest);
     let index = if *is_local { None } else { index.as_ref() };
     let digest = given.or(index.map(String::as_str)).map_or_else(|| Digest::of(manifest).to_string(), str::to_owned);
-    let document: serde_json::Value = serde_json::from_slice(manifest).unwrap_or_default();
+    let document: serde_json::Value = skep_proto::image_json::read(manifest).unwrap_or_default();
     let media_type = match index {
         Some(_) => INDEX,
         None => document["mediaType"].as_str().unwrap_or(MANIFEST),

@@ -18,6 +18,7 @@ pub mod locate;
 pub mod logins;
 pub mod logs;
 mod replacement;
+mod resolved_tags;
 mod snapshots;
 mod stack_volumes;
 pub mod stream_end;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 
 use skep_proto::model::{Clock, NodeId};
 
+pub use resolved_tags::ResolvedTags;
 use skep_backend::{Engine, EngineError, counters};
 use skep_control::{ControlPlane, RemoteEngines, Swarm};
 use skep_proto::ControlError;
@@ -45,6 +47,8 @@ pub struct Backend {
     pub requests: Arc<counters::RequestDurations>,
     /// Who makes the changes, as the cluster's events name them.
     pub author: Option<Arc<str>>,
+    /// Set during an apply, which asks a registry once for each tag.
+    pub tags: Option<Arc<ResolvedTags>>,
 }
 
 impl Backend {

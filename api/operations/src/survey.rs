@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
+use skep_proto::image_json;
 use skep_proto::model::NodeId;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::survey::{Survey, SurveyQuery};
@@ -55,7 +56,8 @@ impl Surveys for Backend {
             let local = newest_local(&copies);
             if local.is_none()
                 && !is_final
-                && let Ok(volumes) = self.engine.declared_volumes(reference, auth).await
+                && let Ok(resolved) = self.as_resolved(reference, auth.clone()).await
+                && let Ok(volumes) = self.engine.declared_volumes(&resolved, auth).await
             {
                 return Some(volumes);
             }
@@ -69,14 +71,14 @@ impl Surveys for Backend {
 impl Backend {
     /// OCI image-spec, `manifest.md` and `config.md`.
     async fn volumes_of_copy(&self, copy: &Copy) -> Option<Vec<String>> {
-        let manifest: Value = serde_json::from_slice(&copy.shared.manifest).ok()?;
+        let manifest: Value = image_json::read(&copy.shared.manifest).ok()?;
         let digest = manifest["config"]["digest"].as_str()?;
         let blob = match copy.node {
             None => self.engine.image_blob(digest, 0).await.ok()?,
             Some(node) => self.remote.image_blob(node, digest, 0).await.ok()?,
         };
         let chunks: Vec<_> = blob.try_collect().await.ok()?;
-        let config: Value = serde_json::from_slice(&chunks.concat()).ok()?;
+        let config: Value = image_json::read(&chunks.concat()).ok()?;
         Some(config["config"]["Volumes"].as_object().into_iter().flat_map(|all| all.keys().cloned()).collect())
     }
 }

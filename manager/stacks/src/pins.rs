@@ -67,8 +67,8 @@ impl OpenImages {
             }
             ResolveImage::Always => {
                 let search = |(image, auth): (String, Option<RegistryAuth>)| async move {
-                    let found = backend.distribution(&image, auth).await.ok()?;
-                    Some((image, found.digest))
+                    let digest = backend.digest_of(&image, auth).await.ok()?;
+                    Some((image, digest))
                 };
                 let found: Vec<_> = stream::iter(images).map(search).buffered(MAX_PARALLEL).collect().await;
                 found.into_iter().flatten().collect()

@@ -70,7 +70,7 @@ pub fn first_use(state: &View, service: &Service, image: &str) -> Timestamp {
 /// When an image of `--pull` cannot be found.
 pub async fn pin(due: Vec<Due>, backend: &Backend, wanted: &mut Wanted) -> Result<Vec<Refusal>, StackError> {
     let search = |due: Due| async move {
-        let found = tokio::time::timeout(TIMEOUT, backend.distribution(&due.image, due.auth.clone())).await;
+        let found = tokio::time::timeout(TIMEOUT, backend.digest_of(&due.image, due.auth.clone())).await;
         let found = found.map_err(|_| "the registry does not answer".to_owned());
         (due, found.and_then(|found| found.map_err(|error| skep_proto::chain(&error))))
     };
@@ -78,9 +78,9 @@ pub async fn pin(due: Vec<Due>, backend: &Backend, wanted: &mut Wanted) -> Resul
     for (due, found) in stream::iter(due).map(search).buffered(MAX_PARALLEL).collect::<Vec<_>>().await {
         let Due { service, image, .. } = &due;
         match (found, wanted.services.get_mut(service)) {
-            (Ok(found), Some(spec)) => {
+            (Ok(digest), Some(spec)) => {
                 for container in spec.task.containers.iter_mut().filter(|container| container.image == *image) {
-                    container.image = format!("{}@{}", full_image(image), found.digest);
+                    container.image = format!("{}@{digest}", full_image(image));
                 }
             }
             (Ok(_), None) => {}

@@ -168,6 +168,13 @@ impl Stacks {
         Self { backend, ..self.clone() }
     }
 
+    /// The same for one apply, whose stages share what registries have said of tags.
+    pub(crate) fn for_one_apply(&self) -> Self {
+        let Some(backend) = &self.backend else { return self.clone() };
+        let backend = Backend { tags: Some(Arc::default()), ..backend.clone() };
+        Self { surveys: Some(Arc::new(backend.clone())), backend: Some(backend), ..self.clone() }
+    }
+
     /// For a request whose user has named an environment. An ordinary stack may have the name that it would get.
     pub async fn check_environment(&self, stack: &str) -> Result<(), StackError> {
         let revisions = self.revisions(stack).await?;

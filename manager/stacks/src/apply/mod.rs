@@ -29,6 +29,10 @@ impl Stacks {
     /// As [`Self::apply`], but also during a restore.
     #[boxed]
     pub(crate) async fn apply_now(&self, request: Request) -> Result<Answer, StackError> {
+        self.for_one_apply().run_stages(request).await
+    }
+
+    async fn run_stages(&self, request: Request) -> Result<Answer, StackError> {
         let admitted = match self.admit(request).await? {
             Continue(admitted) => admitted,
             Break(refusal) => return Ok(refusal),

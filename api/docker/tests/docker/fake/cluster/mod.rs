@@ -107,6 +107,7 @@ impl World {
             clock: Arc::new(now),
             requests: Arc::default(),
             author: None,
+            tags: None,
         };
         let world = self.clone();
         // So that the next answer does not depend on how fast the leader is.
