@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_manager::{Duties, DutyDriver};
 use skep_operations::Backend;
+use skep_operations::logins::LoginRenewals;
 use skep_stack::follow::{Deployer, Follower};
 use skep_stack::previews::PreviewEnds;
 use skep_stack::protection::{EmptyStarts, ImageKeeper, Keeper, Schedules};
@@ -43,7 +44,9 @@ impl Duties for StackDuties {
         let points = driver.drive(Arc::clone(&keeper));
         let images = driver.drive(Arc::new(ImageKeeper::new(backend.clone())));
         let empty_starts = driver.drive(Arc::new(EmptyStarts::new(Arc::clone(&driver.control))));
-        let all = async { tokio::join!(takeovers, repositories, previews, schedules, points, images, empty_starts) };
+        let logins = driver.drive(Arc::new(LoginRenewals(Arc::clone(&driver.control))));
+        let all =
+            async { tokio::join!(takeovers, repositories, previews, schedules, points, images, empty_starts, logins) };
         parts.stop.run_until_cancelled(all).await;
         keeper.end_term().await;
     }

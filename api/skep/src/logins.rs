@@ -27,7 +27,7 @@ async fn store(app: App, extract::Json(login): extract::Json<Login>) -> Result<S
     if !login.stack.is_empty() && !is_stack_name(&login.stack) {
         return Err(ApiError::bad_request(format!("{:?} is not a valid name of a stack", login.stack)));
     }
-    logins::put(&*app.control()?, login).await?;
+    logins::put(&app.backend, login).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -48,6 +48,11 @@ impl View {
         self.0.index()
     }
 
+    /// The lowest version of the managers.
+    pub fn cluster_version(&self) -> Option<u32> {
+        self.0.cluster_version()
+    }
+
     /// The cluster's time.
     pub fn now(&self) -> Timestamp {
         self.0.now()

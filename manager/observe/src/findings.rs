@@ -13,6 +13,7 @@ mod health;
 mod in_place;
 mod left_behind;
 mod limits;
+pub(crate) mod logins;
 mod members;
 mod nodes;
 mod outage;
@@ -73,6 +74,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(way_in::find(overview));
     found.extend(ports::find(overview));
     found.extend(documents::find(overview));
+    found.extend(logins::find(overview));
     found.extend(deletions::find(overview));
     found.extend(webhooks::find(overview));
     found.extend(workloads::not_deployed(overview));

@@ -17,6 +17,7 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::node::NodeState;
+use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::role::Role;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::stack::release::Release;
@@ -135,6 +136,7 @@ pub struct Overview {
     /// `None` unless the cluster keeps DNS records or a floating address.
     pub way_in: Option<crate::findings::way_in::WayInOverview>,
     pub documents: DocumentChecks,
+    pub stale_logins: Vec<crate::findings::logins::StaleLogin>,
     /// The last release of each stack.
     pub releases: BTreeMap<String, (Meta, Release)>,
     /// The webhooks that do not get their messages, by the path of their document.
@@ -353,6 +355,7 @@ impl Overview {
             .collect();
         nodes.sort_by_cached_key(|n| (!n.is_manager(), natural(n.name()), n.node.id));
         let positions: HashMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, n)| (n.node.id, i)).collect();
+        let logins = Logins::of(state.document(&Logins::path()).as_deref());
         let mut services = read_services(earlier, state, &positions, audience);
         for service in &services {
             let live = service.slots.iter().filter(|slot| slot.is_live);
@@ -402,6 +405,7 @@ impl Overview {
             failing_revocations,
             way_in: crate::findings::way_in::stored(state),
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
+            stale_logins: crate::findings::logins::stale(logins, audience),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             ingress_routes: state.documents(&Kind::Routes.prefix()),
             problems: state.documents(&Kind::Problem.prefix()),

@@ -25,6 +25,12 @@ pub struct Login {
     pub registry: String,
     pub user: String,
     pub password: Confidential,
+    /// The NAME of the program `docker-credential-NAME` that renews user and password; empty for a fixed password.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub helper: String,
+    /// Why the last renewal has failed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub failure: String,
 }
 
 impl Stored for Logins {
@@ -89,10 +95,16 @@ impl Chain {
 }
 
 impl Login {
+    /// The user of a login whose password is an identity token (docker/docker-credential-helpers, "Development").
+    pub const TOKEN_USER: &str = "<token>";
+
     /// As in the header `X-Registry-Auth`.
     pub fn auth(&self) -> RegistryAuth {
         let Self { registry, user, password, .. } = self;
-        let json = serde_json::json!({"username": user, "password": password.0, "serveraddress": registry});
+        let json = match user.as_str() {
+            Self::TOKEN_USER => serde_json::json!({"identitytoken": password.0, "serveraddress": registry}),
+            _ => serde_json::json!({"username": user, "password": password.0, "serveraddress": registry}),
+        };
         RegistryAuth(BASE64_URL_SAFE.encode(json.to_string()))
     }
 }

@@ -44,6 +44,9 @@ pub enum RegistryCommand {
         /// Only for the services of this stack [default: all services]
         #[arg(long)]
         stack: Option<String>,
+        /// Let the managers get and renew the password with their program docker-credential-NAME, such as ecr-login
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["username", "password", "password_stdin"])]
+        helper: Option<String>,
         #[command(flatten)]
         flags: LoginFlags,
     },
@@ -63,10 +66,17 @@ pub enum RegistryCommand {
 pub async fn run(command: RegistryCommand, client: &Client) -> anyhow::Result<()> {
     const LOGINS: &str = "/skep/logins";
     match command {
-        RegistryCommand::Login { stack, flags } => {
+        RegistryCommand::Login { stack, helper: Some(helper), flags } => {
+            let registry = key_of(flags.server.as_deref().unwrap_or_default());
+            let login = Login { stack: stack.unwrap_or_default(), registry, helper, ..Login::default() };
+            client.post(LOGINS, &login).await?;
+            println!("Login Succeeded");
+        }
+        RegistryCommand::Login { stack, helper: None, flags } => {
             let (AuthConfig { username: user, password, serveraddress: registry, .. }, status) =
                 checked(flags, &Credentials::read()?, client).await?;
-            let login = Login { stack: stack.unwrap_or_default(), registry, user, password: Confidential(password) };
+            let password = Confidential(password);
+            let login = Login { stack: stack.unwrap_or_default(), registry, user, password, ..Login::default() };
             client.post(LOGINS, &login).await?;
             println!("{status}");
         }
@@ -78,9 +88,9 @@ pub async fn run(command: RegistryCommand, client: &Client) -> anyhow::Result<()
         }
         RegistryCommand::Ls => {
             let all: Vec<Login> = serde_json::from_slice(&client.call(Method::GET, LOGINS, None).await?)?;
-            let mut table = Table::new(&["REGISTRY", "USER", "STACK"]);
-            for Login { stack, registry, user, .. } in all {
-                table.row([registry, user, if stack.is_empty() { "(all)".to_owned() } else { stack }]);
+            let mut table = Table::new(&["REGISTRY", "USER", "STACK", "HELPER"]);
+            for Login { stack, registry, user, helper, .. } in all {
+                table.row([registry, user, if stack.is_empty() { "(all)".to_owned() } else { stack }, helper]);
             }
             table.print();
         }

@@ -282,6 +282,9 @@ codes! {
         OwnershipConflict(Stack): "warning",
         /// The messages for a webhook do not arrive.
         WebhookFailing(Document): "failed",
+        /// The credential helper of a [login to a registry](../deploy/secrets.md#logins-that-expire) fails on the
+        /// leader, so the login is not renewed.
+        LoginNotRenewed(Cluster): "failed",
         /// A label or annotation has a [mistake](settings.md#mistakes).
         SettingInvalid(Service, Node, Document): "warning; failed if it leaves a route open",
         /// A [stored document](doctor.md#stored-documents) cannot be read.
