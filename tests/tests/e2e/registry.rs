@@ -39,9 +39,10 @@ fn nginx_is_pulled_by_every_node_with_the_client_s_credentials_and_answers_every
         let images = lab.docker(&node, "images --format {{.Repository}}").unwrap();
         assert!(images.contains(&format!("{host}/nginx")), "{node} has pulled it: {images}");
     }
-    // Two manifest requests resolve the service's digest. One node pulled the image, and the others fetched it from
-    // that node.
-    assert_eq!((registry.sent("/nginx/manifests/"), registry.sent("/nginx/blobs/")), (2, 3));
+    // The manager has read the manifest and the configuration. One node pulled the layer, and read them too unless it
+    // was the manager. The others fetched the image from that node.
+    let sent = (registry.sent("/nginx/manifests/"), registry.sent("/nginx/blobs/"));
+    assert!(matches!(sent, (1, 2) | (2, 3)), "{sent:?}");
     let pinned = image_of(&lab.docker("m1", "service inspect web").unwrap()).unwrap();
     assert!(pinned.starts_with(&format!("{image}@sha256:")), "{pinned}");
 
