@@ -296,6 +296,14 @@ impl Member {
         self.manager().is_none_or(|manager| manager.counts().is_none_or(|counts| counts.nodes > 1))
     }
 
+    /// Clients read a new node's host name right after `init` or `join`. The managers learn it with its first session.
+    pub async fn wait_until_described(&self) {
+        const PATIENCE: Duration = Duration::from_secs(2);
+        let mut session = self.session.clone();
+        // The node is a member all the same, and its agent keeps trying.
+        _ = tokio::time::timeout(PATIENCE, session.wait_for(|status| status.manager.is_some())).await;
+    }
+
     /// Reports to the managers that this node shuts down, and stops its tasks once other nodes had time to replace
     /// them.
     pub async fn hand_over(&self, longest_grace: Duration) {

@@ -538,20 +538,30 @@ impl Swarm for NodeSwarm {
     }
 
     async fn init(&self, request: InitRequest) -> Result<NodeId, ControlError> {
-        let _held = self.begin_transition().await?;
-        match (self.is_in_cluster(), request.force_new_cluster) {
-            (false, _) => self.init_cluster(request).await,
-            (true, true) => self.force_new_cluster(request).await,
-            (true, false) => Err(ControlError::AlreadyInSwarm),
+        let held = self.begin_transition().await?;
+        let node = match (self.is_in_cluster(), request.force_new_cluster) {
+            (false, _) => self.init_cluster(request).await?,
+            (true, true) => self.force_new_cluster(request).await?,
+            (true, false) => return Err(ControlError::AlreadyInSwarm),
+        };
+        drop(held);
+        if let Some(member) = self.member.load_full() {
+            member.wait_until_described().await;
         }
+        Ok(node)
     }
 
     async fn join(&self, request: JoinRequest) -> Result<(), ControlError> {
-        let _held = self.begin_transition().await?;
+        let held = self.begin_transition().await?;
         if self.is_in_cluster() {
             return Err(ControlError::AlreadyInSwarm);
         }
-        self.join_cluster(request).await
+        self.join_cluster(request).await?;
+        drop(held);
+        if let Some(member) = self.member.load_full() {
+            member.wait_until_described().await;
+        }
+        Ok(())
     }
 
     async fn reconnect(&self, managers: &[String]) -> Result<(), ControlError> {
