@@ -48,7 +48,7 @@ pub use assemble::{Draft, Hold, ImageLayer};
 pub use catalog::CATALOG;
 pub use collect::{CollectPolicy, Collected};
 pub use commit::{LayerWriter, NewCommit};
-pub use download::{PublicClient, RemoteArchive, download, download_public, public_addresses, public_target};
+pub use download::{RemoteArchive, download};
 pub use error::{ImageError, StorageError};
 pub use import::Import;
 pub use instructions::apply_changes;
