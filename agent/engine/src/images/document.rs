@@ -33,7 +33,6 @@ const MAX_LAYERS: usize = 500;
 const MAX_PORTS: usize = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "it is taken apart right after it is parsed")]
 pub enum Document {
     Manifest(Manifest),
     Index(Index),
