@@ -105,7 +105,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     });
     shows(&viewer, "service ls", "blog_web");
     shows(&viewer, "service rm blog_web", "read-only");
-    shows("skt_ci_0", "service ls", "valid token");
+    shows("skt_ci_0", "service ls", "was removed");
 
     let logs = |expected: &str| {
         eventually(expected, || {
@@ -179,7 +179,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     lab.docker("m1", "service update -d --cap-add SYS_ADMIN shop_web").unwrap();
     shows(&ci, "apply -f shop.yml --stack shop", "capabilities");
     lab.skep("m1", "token rm ci").unwrap();
-    shows(&ci, "service ls", "valid token");
+    shows(&ci, "service ls", "was removed");
     a_removed_token_ends_its_exec(&lab, |words| client(&lab, folder.path(), "SKEP", words, &admin));
 }
 
