@@ -33,7 +33,9 @@ return_files() {
   local folder
   [ -n "$builder" ] || return 0
   for folder in "$@"; do
-    [ ! -d "$folder" ] || find -H "$folder" -xdev -path "$cache" -prune -o -user root -exec chown -h "$builder:" {} +
+    # The files of a running clippy come and go, and none is root's.
+    [ ! -d "$folder" ] || find -H "$folder" -xdev \( -path "$cache" -o -path "$target/clippy" \) -prune -o \
+      -user root -exec chown -h "$builder:" {} +
   done
 }
 
