@@ -1,4 +1,4 @@
-//! What tags stand for during one apply. Its stages all see the same image, even if a tag moves meanwhile.
+//! Caches the digest of each tag for one apply, so that all its stages use the same image even if the tag is updated.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ impl Renewal {
         Self { stack: login.stack.clone(), registry: login.registry.clone(), helper: login.helper.clone() }
     }
 
-    /// Changes nothing if the user has replaced or removed the login meanwhile.
+    /// Changes nothing if the user has replaced or removed the login during the renewal.
     fn replace(&self, mut all: Logins, next: impl Fn(&Login) -> Login) -> Logins {
         for login in all.logins.iter_mut().filter(|login| Self::of(login) == *self) {
             *login = next(login);

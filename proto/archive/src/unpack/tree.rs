@@ -226,7 +226,7 @@ impl Tree {
     }
 
     /// Gives a regular file the owner and mode of a hard link's entry, as Docker does. Only for a tree that no
-    /// container can change meanwhile.
+    /// container can modify concurrently.
     pub fn set_linked_metadata(&mut self, path: &Components<'_>, entry: &Entry) -> Result<(), ArchiveError> {
         let (name, parent) = self.split_parent(path, &entry.path)?;
         let stat = fs::statat(&*parent, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|e| failed(&entry.path, e))?;

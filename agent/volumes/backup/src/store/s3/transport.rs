@@ -63,6 +63,7 @@ impl Refusal {
         {
             document.extend_from_slice(&part?);
         }
+        // An answer to HEAD has no body, and that of a proxy is no XML. The status alone decides then.
         let mut refusal: Self = quick_xml::de::from_str(&String::from_utf8_lossy(&document)).unwrap_or_default();
         refusal.status = head.status.as_u16();
         if let Some(region) = head.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok()) {
